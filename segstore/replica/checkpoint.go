@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
 	"slices"
@@ -57,25 +58,55 @@ func StoredHighWatermark(s *segstore.Store, id metadata.PartitionID) int64 {
 // stopped. Otherwise a log is readable up to its end until the site's metadata arrives. Call it before
 // [segstore.Store.Run].
 func (m *Manager) RestoreHighWatermark(id metadata.PartitionID) {
-	log := m.cfg.Store.Log(id)
-	if log == nil || m.cfg.Standalone {
-		return
+	if log := m.cfg.Store.Log(id); log != nil {
+		m.sharing.restoreHighWatermark(log)
 	}
-	log.Replicate(nil)
-	log.SetHighWatermark(StoredHighWatermark(m.cfg.Store, id))
 }
 
 // SyncHighWatermark waits until the high watermark of the local replica is durable, which costs a commit.
 // Errors come from [segstore.State.Sync].
 func (m *Manager) SyncHighWatermark(id metadata.PartitionID) error {
 	l := m.local(id)
-	if l == nil || m.cfg.Standalone {
+	if l == nil {
 		return nil
 	}
+	return m.sharing.syncHighWatermark(l)
+}
+
+// logSharing is the bookkeeping that a log needs because other gateways have a say in it: they decide which of its
+// records are committed, and may recreate its stream while this gateway is down.
+type logSharing interface {
+	// saveStreamID durably records which stream a log belongs to; see checkStream.
+	saveStreamID(id metadata.PartitionID, streamID uint64) error
+	// share leaves the log's high watermark to the replica, and lets followers fetch batches while they are written.
+	share(l *localReplica)
+	restoreHighWatermark(log *segstore.Log)
+	syncHighWatermark(l *localReplica) error
+}
+
+// sharedLogs is the logSharing of a gateway in a site.
+type sharedLogs struct{ store *segstore.Store }
+
+func (s sharedLogs) saveStreamID(id metadata.PartitionID, streamID uint64) error {
+	value := binary.BigEndian.AppendUint64(nil, streamID)
+	if bytes.Equal(s.store.State().Get(streamKey(id)), value) {
+		return nil
+	}
+	return s.store.State().PutSync(streamKey(id), value)
+}
+
+func (s sharedLogs) share(l *localReplica) { l.log.Replicate(l.onUnsynced) }
+
+func (s sharedLogs) restoreHighWatermark(log *segstore.Log) {
+	log.Replicate(nil)
+	log.SetHighWatermark(StoredHighWatermark(s.store, log.Partition()))
+}
+
+func (s sharedLogs) syncHighWatermark(l *localReplica) error {
 	l.mu.Lock()
 	l.save()
 	l.mu.Unlock()
-	return m.cfg.Store.State().Sync(checkpointKey(id))
+	return s.store.State().Sync(checkpointKey(l.id))
 }
 
 // Unclean returns the partitions for which this gateway's disk has lost committed records, meaning that the

@@ -269,7 +269,7 @@ func (b *laneCommit) written() {
 // handleResponse applies a response and returns once its records are on disk. If one partition fails, the
 // error is logged and the others are still written.
 func (f *fetcher) handleResponse(resp *FetchResponse) {
-	commits := map[*groupCommitter]*laneCommit{}
+	commits := map[laneCommitter]*laneCommit{}
 	for i := range resp.Partitions {
 		part := &resp.Partitions[i]
 		p, ok := f.positions[part.Partition]
@@ -302,7 +302,7 @@ func (f *fetcher) handleResponse(resp *FetchResponse) {
 }
 
 // commit submits the commits for all lanes concurrently and waits for them to finish.
-func (f *fetcher) commit(commits map[*groupCommitter]*laneCommit) {
+func (f *fetcher) commit(commits map[laneCommitter]*laneCommit) {
 	done := make(chan *laneCommit, len(commits))
 	for committer, b := range commits {
 		committer.pauseIfSlow(b.parts[0].l.log.FlushTime())

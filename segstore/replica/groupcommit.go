@@ -16,6 +16,12 @@ const (
 	groupCommitPause    = 100 * time.Millisecond // see pauseIfSlow
 )
 
+// laneCommitter decides when a leader's batches go to the journal. Each lane has its own.
+type laneCommitter interface {
+	submit(g *leaderGroup)
+	pauseIfSlow(flushTime time.Duration)
+}
+
 // groupCommitter implements the leader's group commit for one lane. A group commit consists of a journal commit on
 // the leader, a fetch, and a journal commit on each follower. It ends when all of its batches have completed.
 //

@@ -3,7 +3,6 @@ package replica
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -22,7 +21,7 @@ type localReplica struct {
 	m         *Manager
 	id        metadata.PartitionID
 	log       *segstore.Log
-	committer *groupCommitter // shared by all replicas in the lane
+	committer laneCommitter // shared by all replicas in the lane
 
 	quiescent     atomic.Bool                // tick has nothing to do; written only with mu held
 	divergedSince atomic.Int64               // time.Duration at which fetches started failing with ErrDiverged, or 0
@@ -71,9 +70,7 @@ func newLocalReplica(m *Manager, id metadata.PartitionID, log *segstore.Log) (*l
 	if err != nil {
 		return nil, err
 	}
-	if !m.cfg.Standalone {
-		log.Replicate(l.onUnsynced)
-	}
+	m.sharing.share(l)
 	self, incarnation := m.Self()
 	l.p = NewPartition(id, log, stored.HighWatermark, Options{Self: self, MaxReplicaLag: m.cfg.MaxReplicaLag, Slow: m.cfg.Slow, Unreachable: m.cfg.Unreachable,
 		Fenced: l.isFenced, Standalone: m.cfg.Standalone})
@@ -108,11 +105,7 @@ func (l *localReplica) apply(state *metadata.PartitionState, image *metadata.Ima
 	l.setDrainer(drainer)
 	if changed = role != l.p.Role() || leader != l.p.Leader() || epoch != l.p.LeaderEpoch(); changed {
 		l.divergedSince.Store(0) // the new leader may have the records
-		level := slog.LevelInfo
-		if l.m.cfg.Standalone {
-			level = slog.LevelDebug
-		}
-		l.m.log.Log(context.Background(), level, "partition leader, epoch or role changed", "partition", l.id, "role", l.p.Role(), "leader", image.NameOf(l.p.Leader()), "epoch", l.p.LeaderEpoch(), "end", l.log.EndOffset())
+		l.m.log.Log(context.Background(), l.m.roleLevel, "partition leader, epoch or role changed", "partition", l.id, "role", l.p.Role(), "leader", image.NameOf(l.p.Leader()), "epoch", l.p.LeaderEpoch(), "end", l.log.EndOffset())
 		if l.p.Role() == RoleLeader {
 			l.m.counts.elections.Add(1)
 		}

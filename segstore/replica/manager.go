@@ -1,10 +1,8 @@
 package replica
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -69,9 +67,11 @@ type Manager struct {
 	stopped chan struct{} // closed when Run stops
 	busy    chan struct{} // signaled when a replica stops being quiescent
 
-	committers map[string]*groupCommitter // by lane
-	fetches    sessions[FetchPartition]   // sessions of followers
-	reads      sessions[ReadPartition]    // sessions of gateways with subscribers
+	sharing    logSharing
+	roleLevel  slog.Level               // at which changes of leader, epoch and role are logged
+	committers map[string]laneCommitter // by lane
+	fetches    sessions[FetchPartition] // sessions of followers
+	reads      sessions[ReadPartition]  // sessions of gateways with subscribers
 
 	applying sync.Mutex        // serializes Apply
 	applied  *metadata.Image   // the last applied image, or nil if it must be applied again
@@ -105,18 +105,26 @@ func NewManager(cfg Config) *Manager {
 	if cfg.EffectiveConfig == nil {
 		cfg.EffectiveConfig = func(c metadata.StreamConfig) metadata.StreamConfig { return c }
 	}
-	if cfg.Standalone {
-		cfg.MinInsync = func(metadata.StreamConfig, int) int { return 1 }
-	}
 	m := &Manager{
 		cfg: cfg, log: cfg.Logger, start: time.Now(), alters: make(chan struct{}, maxAlters), stopped: make(chan struct{}), busy: make(chan struct{}, 1),
 		self: metadata.NoNode, image: metadata.NewImage(),
 		checked: map[string]uint64{}, locals: map[metadata.PartitionID]*localReplica{}, fetchers: map[metadata.NodeID]*fetcher{},
 	}
 	m.fetches.byNode, m.reads.byNode = map[metadata.NodeID]*session[FetchPartition]{}, map[metadata.NodeID]*session[ReadPartition]{}
-	m.committers = map[string]*groupCommitter{}
-	for _, lane := range metadata.Lanes {
-		m.committers[lane] = newGroupCommitter(cfg.Store)
+	m.committers = map[string]laneCommitter{}
+	if cfg.Standalone {
+		m.cfg.MinInsync = func(metadata.StreamConfig, int) int { return 1 }
+		m.sharing = unsharedLogs{}
+		m.roleLevel = slog.LevelDebug // it always leads
+		for _, lane := range metadata.Lanes {
+			m.committers[lane] = &directCommitter{cfg.Store}
+		}
+	} else {
+		m.sharing = sharedLogs{cfg.Store}
+		m.roleLevel = slog.LevelInfo
+		for _, lane := range metadata.Lanes {
+			m.committers[lane] = newGroupCommitter(cfg.Store)
+		}
 	}
 	m.SetReaders(noReaders{})
 	m.repairer = repair.New(repair.Config{Store: cfg.Store, Site: repairSite{m}, Now: m.now, Logger: m.log})
@@ -311,11 +319,8 @@ func (m *Manager) addLocal(id metadata.PartitionID, s *metadata.StreamState) (*l
 	if err := m.cfg.Store.PutStream(m.cfg.EffectiveConfig(s.Config)); err != nil {
 		return nil, err
 	}
-	stream, state := binary.BigEndian.AppendUint64(nil, s.ID), m.cfg.Store.State()
-	if !m.cfg.Standalone && !bytes.Equal(state.Get(streamKey(id)), stream) { // a standalone gateway never deletes a stream
-		if err := state.PutSync(streamKey(id), stream); err != nil {
-			return nil, err
-		}
+	if err := m.sharing.saveStreamID(id, s.ID); err != nil {
+		return nil, err
 	}
 	l, err := newLocalReplica(m, id, m.cfg.Store.Log(id))
 	if err != nil {

@@ -57,18 +57,13 @@ func (m *Manager) Produce(batches []*Append) {
 		groups[i].add(l, a)
 	}
 	for _, g := range groups {
-		if m.cfg.Standalone { // there are no followers to wait for
-			g.group.Done = g.done
-			m.cfg.Store.Submit(&g.group)
-			continue
-		}
 		g.committer.submit(g)
 	}
 }
 
 // leaderGroup is a group of batches that the journal writes together, for partitions that this gateway leads.
 type leaderGroup struct {
-	committer *groupCommitter
+	committer laneCommitter
 	group     segstore.Group
 	locals    []*localReplica
 	appends   []*Append
@@ -79,8 +74,8 @@ type leaderGroup struct {
 	append [1]*Append
 }
 
-func newLeaderGroup(gc *groupCommitter) *leaderGroup {
-	g := &leaderGroup{committer: gc}
+func newLeaderGroup(committer laneCommitter) *leaderGroup {
+	g := &leaderGroup{committer: committer}
 	g.group.Entries, g.locals, g.appends = g.entry[:0], g.local[:0], g.append[:0]
 	return g
 }

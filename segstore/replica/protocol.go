@@ -184,7 +184,7 @@ type Options struct {
 	Fenced func(metadata.NodeID) bool
 	// Unreachable, if non-nil, reports whether a gateway is alive but cannot be reached from this one.
 	Unreachable func(metadata.NodeID) bool
-	// Standalone is set on a standalone gateway; see [Config].
+	// Standalone is set if there can never be followers. A leader then keeps its epoch after a failed write.
 	Standalone bool
 }
 
