@@ -26,7 +26,7 @@ var mutants = []mutant{
 	{"KIP-320: responses from any epoch accepted", mutanttest.WithoutEpochCheck, 0, true, 1530},
 	{"KIP-497: only the old ISR counted", mutanttest.WithoutUnion, 0, false, 730},
 	{"KIP-380 and KIP-903: restarts ignored", mutanttest.WithoutIncarnation, WithoutIncarnations, false, 5},
-	{"Kip320.tla: ISR joined at the high watermark", mutanttest.WithoutEpochStart, 0, false, 1388},
+	{"Kip320.tla: ISR joined at the high watermark", mutanttest.WithoutEpochStart, 0, false, 1886},
 	{"KIP-966: high watermark moves with too few in sync", mutanttest.WithoutMinISRWatermark, 0, false, 25},
 	{"KAFKA-14704: high watermark moves before the truncation", mutanttest.WithoutTruncateFirst, 0, false, 30},
 	{"KAFKA-9491: log start moves without the high watermark", mutanttest.WithoutAtomicReset, 0, false, 61},

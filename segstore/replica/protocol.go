@@ -157,9 +157,8 @@ type followerProgress struct {
 
 // followerState is the state that only a follower keeps. It is reset at the start of every epoch.
 type followerState struct {
-	leaderHW    int64 // the leader's high watermark, taken only from responses that showed the logs to match
-	truncations int   // number of truncations and resets in this epoch
-	caughtUp    bool  // a response has shown that this log had all of the leader's records
+	leaderHW int64 // the leader's high watermark, taken only from responses that showed the logs to match
+	caughtUp bool  // a response has shown that this log had all of the leader's records
 }
 
 // Log is the read-only view of a log that a [Partition] needs. It is implemented by *segstore.Log.
@@ -1059,7 +1058,6 @@ func (p *Partition) truncateDiverging(s *FollowerStep, resp *FetchedPartition) {
 // setTruncation makes s a truncation, unless that could remove acknowledged records.
 func (p *Partition) setTruncation(s *FollowerStep, to int64) {
 	if s.Err = p.checkTruncation(to); s.Err == nil {
-		p.truncations++
 		s.Truncate, s.Offset = true, to
 	}
 }
@@ -1068,7 +1066,6 @@ func (p *Partition) setTruncation(s *FollowerStep, to int64) {
 // the leader never had. The start offset and the high watermark move there together (KAFKA-9491).
 func (p *Partition) setReset(s *FollowerStep, at int64) {
 	if s.Err = p.checkTruncation(at); s.Err == nil {
-		p.truncations++
 		s.Reset, s.Offset = true, at
 	}
 }

@@ -18,10 +18,16 @@ const (
 	isFalse   = "(!$off && ($old))"
 	isTrue    = "($off || ($old))"
 	isSkipped = "if !$off { $old }"
+
+	countsTruncation = "$old && func() bool { p.truncations++; return true }()"
 )
 
 // edits are applied in this order.
 var edits = []edit{
+	// The first two mutants need the number of truncations and resets in this epoch.
+	{0, "setTruncation", "s.Err == nil", countsTruncation},
+	{0, "setReset", "s.Err == nil", countsTruncation},
+
 	{WithoutEpochTruncation, "Fetched", "case outOfRange:", "case $off && p.truncations == 0 && p.hw < request.Offset: p.setTruncation(&s, p.hw); $old"},
 	{WithoutEpochTruncation, "NextFetch", "return p.state.Leader, req, true", "if $off { req.LastEpoch = -1 }; $old"},
 	{WithoutEpochTruncation | WithoutEpochWalk, "isCurrent", "request.LastEpoch == p.log.LastEpoch()", isTrue},

@@ -67,6 +67,7 @@ func addSwitches(source string) (string, error) {
 		source = source[:at.start] + code + source[at.end:]
 	}
 	source = strings.Replace(source, "type Options struct {", "type Options struct { disabled uint32", 1)
+	source = strings.Replace(source, "type followerState struct {", "type followerState struct { truncations int", 1)
 	return source + "func (o *Options) DisableRules(rules uint32) { o.disabled = rules }\n", nil
 }
 
