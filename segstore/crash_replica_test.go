@@ -298,8 +298,14 @@ func TestPowerCutOnFollower(t *testing.T) {
 		sum.resetsDown += m.resetsDown
 		sum.olderEpochs += m.olderEpochs
 	}
-	if sum.intoSealed == 0 || sum.resetsUp == 0 || sum.resetsDown == 0 || sum.olderEpochs == 0 {
-		t.Errorf("got %+v, want each case at least once", sum)
+	if sum.intoSealed == 0 {
+		t.Error("no run truncated into a sealed segment")
+	}
+	if sum.resetsUp == 0 || sum.resetsDown == 0 {
+		t.Errorf("got %d resets upward and %d downward, want both kinds", sum.resetsUp, sum.resetsDown)
+	}
+	if sum.olderEpochs == 0 {
+		t.Error("no run had an older epoch")
 	}
 }
 

@@ -366,8 +366,14 @@ func (c *diskImage) verify(maxLost int, closed, harmless bool) {
 	if n > missing || n < missing && !more && missing > c.late || more && closed {
 		t.Errorf("Losses has %d records, and maybe more: %v; want %d", n, more, missing)
 	}
-	if checked > missing || checked < missing && closed || missing > c.late && len(problems) == 0 || harmless && len(problems) > 0 {
-		t.Errorf("Verify found %d missing records, problems %q; want %d", checked, problems, missing)
+	if checked > missing || (checked < missing && closed) {
+		t.Errorf("Verify found %d missing records, want %d", checked, missing)
+	}
+	if missing > c.late && len(problems) == 0 {
+		t.Errorf("Verify found no problem, although %d records are missing", missing)
+	}
+	if harmless && len(problems) > 0 {
+		t.Errorf("Verify found the problems %q, although the damage is harmless", problems)
 	}
 
 	for p := range imagePartitions {
@@ -428,8 +434,15 @@ func TestVerifyCopyOfOpenStore(t *testing.T) {
 	s, lost := c.open()
 	await.NoError(t, errors.Join(s.SetWithoutReplicas(), s.findLosses()))
 	arrived := c.drain(s)
-	if n, _ := lost(); n != missing || len(problems) == 0 || n == 0 || arrived+n != commits {
-		t.Errorf("%d records are drained and %d lost, want %d in total; Verify found %d missing, problems %q", arrived, n, commits, missing, problems)
+	n, _ := lost()
+	if n != missing || n == 0 {
+		t.Errorf("%d records are lost and Verify found %d missing, want the same number above 0", n, missing)
+	}
+	if len(problems) == 0 {
+		t.Error("Verify found no problem")
+	}
+	if arrived+n != commits {
+		t.Errorf("%d records are drained and %d lost, want %d in total", arrived, n, commits)
 	}
 }
 
@@ -464,8 +477,17 @@ func TestVerifyAfterOrphaning(t *testing.T) {
 		}
 		r := verifyStore(t, vfs.OS, c.dir)
 		aside, successor := r.Partitions[names[0]], r.Partitions["a/0"]
-		if len(r.Partitions) != 2 || aside.Next != 40 || successor.Next != 40 || aside.Missing > 0 || successor.Missing > 0 != (lost == last) || len(r.Problems) > 0 != (lost != "") {
-			t.Errorf("file %q removed: got partitions %+v, problems %q; want 40 records in each, and problems only about the removed file", lost, r.Partitions, r.Problems)
+		if len(r.Partitions) != 2 {
+			t.Errorf("file %q removed: got the partitions %+v, want 2", lost, r.Partitions)
+		}
+		if aside.Next != 40 || aside.Missing > 0 {
+			t.Errorf("file %q removed: the orphaned log is %+v, want all 40 records", lost, aside)
+		}
+		if successor.Next != 40 || successor.Missing > 0 != (lost == last) {
+			t.Errorf("file %q removed: the successor is %+v, want 40 records, with some missing only if the last file is", lost, successor)
+		}
+		if len(r.Problems) > 0 != (lost != "") {
+			t.Errorf("file %q removed: got the problems %q, want some only about a removed file", lost, r.Problems)
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
@@ -320,8 +321,9 @@ func TestDamagedBatchIsReported(t *testing.T) {
 		}
 		offset = next
 	}
-	if found == nil || found.FirstOffset != 8 || found.LastOffset != 9 || found.File != slotName(seg.slot) || found.Stream != "a" {
-		t.Errorf("error %v, want one for records 8 to 9 of segment %d", found, seg.id)
+	wantError := &CorruptError{Stream: "a", FirstOffset: 8, LastOffset: 9, File: slotName(seg.slot)}
+	if diff := cmp.Diff(wantError, found, cmpopts.IgnoreFields(CorruptError{}, "Partition", "Position", "Cause")); diff != "" {
+		t.Errorf("error (-want +got):\n%s", diff)
 	}
 	if values != 78 {
 		t.Errorf("%d records read, want 78", values)

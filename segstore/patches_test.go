@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/base/await"
 	"cistern/segstore/batch"
 	"cistern/segstore/packed"
@@ -106,8 +108,12 @@ func TestPatchesInParts(t *testing.T) {
 		if c := pair.wantCorrupt(0, at); c.FirstOffset > at || c.LastOffset != last {
 			t.Errorf("read at %d: the error has %d to %d, want %d to %d", at, c.FirstOffset, c.LastOffset, first, last)
 		}
-		if f, l, ok, err := g.Hole(0); err != nil || !ok || f != first || l != last {
-			t.Errorf("the hole is %d to %d (%v, %v), want %d to %d", f, l, ok, err, first, last)
+		f, l, ok, err := g.Hole(0)
+		await.NoError(t, err)
+		gotFields := map[string]any{"found": ok, "first": f, "last": l}
+		wantFields := map[string]any{"found": true, "first": first, "last": last}
+		if diff := cmp.Diff(wantFields, gotFields); diff != "" {
+			t.Errorf("hole (-want +got):\n%s", diff)
 		}
 	}
 	patch := func(from, to int64) {

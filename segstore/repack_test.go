@@ -602,8 +602,14 @@ func TestIgnoredSyncOfPack(t *testing.T) {
 				}
 				lost := b.lost()
 				first, _, ok, err := b.first().Hole(0)
-				if len(lost) == 0 || !ok || first != lost[0].first || !slices.Contains(b.Unclean(), pid(0)) {
-					t.Fatalf("lost ranges %v; Hole returns %d, %t, %v; unclean partitions %v", lost, first, ok, err, b.Unclean())
+				if len(lost) == 0 {
+					t.Fatal("no records are lost")
+				}
+				if !ok || first != lost[0].first {
+					t.Fatalf("Hole returns %d, %t, %v; want the start of %v", first, ok, err, lost)
+				}
+				if !slices.Contains(b.Unclean(), pid(0)) {
+					t.Fatalf("the unclean partitions are %v, want %v among them", b.Unclean(), pid(0))
 				}
 				if !b.Log(pid(0)).HasOnlyPackDamage() {
 					t.Error("HasOnlyPackDamage is false, although the journal is intact")
@@ -691,8 +697,11 @@ func TestMissingPackIsReported(t *testing.T) {
 		for range 2 {
 			await.NoError(t, errors.Join(b.SetWithoutReplicas(), b.findLosses()))
 			losses := b.Losses()
-			if len(losses) != 1 || losses[0].First != p.First || losses[0].Last != p.Next-1 || len(b.Damage()) != 1 {
-				t.Fatalf("%s file: losses %+v, damage %q; want the records %d to %d", which, losses, b.Damage(), p.First, p.Next-1)
+			if len(losses) != 1 || losses[0].First != p.First || losses[0].Last != p.Next-1 {
+				t.Fatalf("%s file: got the losses %+v, want the records %d to %d", which, losses, p.First, p.Next-1)
+			}
+			if len(b.Damage()) != 1 {
+				t.Fatalf("%s file: got the damage %q, want one entry", which, b.Damage())
 			}
 			if lost := b.lost(); !slices.Equal(lost, []offsets{p.offsets}) {
 				t.Fatalf("%s file: lost ranges are %v, want %v", which, lost, p.offsets)
@@ -718,8 +727,12 @@ func TestPacksOutliveTheJournal(t *testing.T) {
 		}
 	})
 	await.NoError(t, errors.Join(b.SetWithoutReplicas(), b.findLosses()))
-	if losses := b.Losses(); len(losses) != 1 || losses[0].First != end || losses[0].Last != 1999 || b.first().LastEpoch() != 0 {
-		t.Errorf("losses %+v, last epoch %d; want the records %d to 1999, and 0", losses, b.first().LastEpoch(), end)
+	losses := b.Losses()
+	if len(losses) != 1 || losses[0].First != end || losses[0].Last != 1999 {
+		t.Errorf("got the losses %+v, want the records %d to 1999", losses, end)
+	}
+	if b.first().LastEpoch() != 0 {
+		t.Errorf("b.first().LastEpoch() = %v, want 0", b.first().LastEpoch())
 	}
 	b.batches = b.batches[:end]
 	b.trickle(100)

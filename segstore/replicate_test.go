@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -142,8 +144,11 @@ func TestFailedCommitSpendsTheEpoch(t *testing.T) {
 	if got := offsetsOf(t, <-fetched); fmt.Sprint(got) != "[1]" {
 		t.Fatalf("followers got %v, want offset 1", got)
 	}
-	if epoch, end := g.EndOffsetForEpoch(9); epoch != 4 || end != 1 || g.UnsyncedOffset() != 1 || g.LastEpoch() != 4 {
-		t.Errorf("epoch %d ends at %d, unsynced offset %d; want 4, 1, 1", epoch, end, g.UnsyncedOffset())
+	epoch, end := g.EndOffsetForEpoch(9)
+	gotFields := map[string]any{"epoch": epoch, "end": end, "unsynced": g.UnsyncedOffset(), "last epoch": g.LastEpoch()}
+	wantFields := map[string]any{"epoch": int32(4), "end": int64(1), "unsynced": int64(1), "last epoch": int32(4)}
+	if diff := cmp.Diff(wantFields, gotFields); diff != "" {
+		t.Errorf("log (-want +got):\n%s", diff)
 	}
 	close(h.armed)
 	s.lanes[1].repair()
@@ -175,8 +180,14 @@ func TestAdmit(t *testing.T) {
 	}
 	entries, err := s.Commit(Entry{Log: g, Batch: makeBatch(t, "a", "b"), Admit: admit(nil)},
 		Entry{Log: g, Batch: makeBatch(t, "no"), Admit: admit(rejected)}, Entry{Log: g, Batch: makeBatch(t, "c"), Admit: admit(nil)})
-	if !errors.Is(err, rejected) || entries[0].Err != nil || entries[2].Err != nil || fmt.Sprint(calls) != "[0 2 2]" {
-		t.Errorf("Admit was called for %v, want [0 2 2]; errors %v, %v, %v", calls, entries[0].Err, entries[1].Err, entries[2].Err)
+	if !errors.Is(err, rejected) {
+		t.Errorf("got %v, want the error from Admit", err)
+	}
+	if entries[0].Err != nil || entries[2].Err != nil {
+		t.Errorf("the admitted batches have the errors %v and %v", entries[0].Err, entries[2].Err)
+	}
+	if fmt.Sprint(calls) != "[0 2 2]" {
+		t.Errorf("Admit was called for %v, want [0 2 2]", calls)
 	}
 	verbatim := func(epoch, admitted int32) error {
 		b := makeBatch(t, "v")
@@ -429,8 +440,17 @@ func TestTruncationStaysWithTruncatedRecords(t *testing.T) {
 	log(2).Release(14)
 	for s.freeFirst(s.lanes[1], releasedBelow) {
 	}
-	if s.segments.get(cut) == nil || s.segments.get(pinned) == nil || cut == pinned || s.segments.get(cut+1) != nil {
-		t.Fatal("want the segment after the truncation freed, and those with the truncation and the truncated records kept")
+	if cut == pinned {
+		t.Fatal("the truncation is in the same segment as the truncated records")
+	}
+	if s.segments.get(cut) == nil {
+		t.Fatal("the segment with the truncation was freed")
+	}
+	if s.segments.get(pinned) == nil {
+		t.Fatal("the segment with the truncated records was freed")
+	}
+	if s.segments.get(cut+1) != nil {
+		t.Fatal("the segment after the truncation was kept")
 	}
 	add(2, 6, "filler") // until a snapshot without the freed segments is on disk
 	for range 2 {

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs/vfstest"
@@ -61,8 +63,15 @@ func TestInspectAndVerify(t *testing.T) {
 		t.Fatal(err)
 	}
 	r, err := n.Verify(func(int) {})
-	if err != nil || len(r.Problems) > 0 || r.Records != 200 || r.Partitions["a/1"] != (PartitionReport{Next: 100, Records: 100}) {
-		t.Errorf("check: %v, %+v; want 200 records and no problem", err, r)
+	await.NoError(t, err)
+	if len(r.Problems) > 0 {
+		t.Errorf("got the problems %q, want none", r.Problems)
+	}
+	if r.Records != 200 {
+		t.Errorf("r.Records = %v, want 200", r.Records)
+	}
+	if diff := cmp.Diff(PartitionReport{Next: 100, Records: 100}, r.Partitions["a/1"]); diff != "" {
+		t.Errorf("a/1 (-want +got):\n%s", diff)
 	}
 
 	// A flipped bit in a sealed segment is a problem.

@@ -8,6 +8,8 @@ import (
 	"runtime/debug"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/metadata"
 )
 
@@ -25,10 +27,17 @@ func TestBuildAndDecode(t *testing.T) {
 		for _, r := range records {
 			latest = max(latest, r.Timestamp)
 		}
-		if h.Producer != p || h.MaxTimestamp != latest || h.BaseTimestamp != records[0].Timestamp ||
-			int(h.Count) != len(records) || h.CheckProduced() != nil || h.LeaderEpoch != -1 {
-			t.Fatalf("seed %d: got header %+v, want %d records, producer %+v, timestamps %d to %d, leader epoch -1",
-				seed, h, len(records), p, records[0].Timestamp, latest)
+		wantHeader := h
+		wantHeader.Producer = p
+		wantHeader.BaseTimestamp = records[0].Timestamp
+		wantHeader.MaxTimestamp = latest
+		wantHeader.Count = int32(len(records))
+		wantHeader.LeaderEpoch = -1
+		if diff := cmp.Diff(wantHeader, h); diff != "" {
+			t.Fatalf("seed %d: header (-want +got):\n%s", seed, diff)
+		}
+		if h.CheckProduced() != nil {
+			t.Fatalf("seed %d: h.CheckProduced() = %v, want nil", seed, h.CheckProduced())
 		}
 	}
 }

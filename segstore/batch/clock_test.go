@@ -4,6 +4,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
 
@@ -67,8 +70,20 @@ func TestClockUnsetBit(t *testing.T) {
 		t.Fatal(err)
 	}
 	h, err := Verify(encoded)
-	if err != nil || h.CheckProduced() != nil || !h.ClockUnset() || h.Codec() != metadata.CodecZstd || h.Control() || h.Transactional() || h.LogAppendTime() {
-		t.Fatalf("got header %+v, %v; want ClockUnset and codec zstd, and no other attribute", h, err)
+	await.NoError(t, err)
+	await.NoError(t, h.CheckProduced())
+	if h.Codec() != metadata.CodecZstd {
+		t.Fatalf("h.Codec() = %v, want %v", h.Codec(), metadata.CodecZstd)
+	}
+	got := map[string]bool{
+		"ClockUnset":    h.ClockUnset(),
+		"Control":       h.Control(),
+		"Transactional": h.Transactional(),
+		"LogAppendTime": h.LogAppendTime(),
+	}
+	want := map[string]bool{"ClockUnset": true, "Control": false, "Transactional": false, "LogAppendTime": false}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Fatalf("attributes (-want +got):\n%s", diff)
 	}
 	mustEqual(t, decode(t, encoded), records)
 

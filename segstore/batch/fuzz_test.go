@@ -78,8 +78,11 @@ func FuzzRewrite(f *testing.F) {
 		if (before == nil) != (after == nil) {
 			t.Errorf("Verify before: %v, after: %v", before, after)
 		}
-		if h.Producer != r.Producer || h.Transactional() || h.LogAppendTime() || h.ClockUnset() {
-			t.Errorf("got header %+v, want producer %+v", h, r.Producer)
+		if h.Producer != r.Producer {
+			t.Errorf("h.Producer = %v, want %v", h.Producer, r.Producer)
+		}
+		if h.Transactional() || h.LogAppendTime() || h.ClockUnset() {
+			t.Errorf("got the attributes %#x, want Transactional, LogAppendTime and ClockUnset cleared", h.Attributes)
 		}
 		if !bytes.Equal(out[HeaderLen:], b[HeaderLen:]) {
 			t.Error("the records changed")

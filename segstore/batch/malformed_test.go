@@ -7,6 +7,9 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
 
@@ -109,8 +112,14 @@ func TestStamp(t *testing.T) {
 	encoded := build(t, metadata.CodecZstd, NoProducer, readings(3))
 	Stamp(encoded, 1<<40, 77)
 	h, err := Verify(encoded)
-	if err != nil || h.BaseOffset != 1<<40 || h.LeaderEpoch != 77 || h.LastOffset() != 1<<40+2 || h.NextOffset() != 1<<40+3 {
-		t.Errorf("got header %+v, %v; want base offset %d, leader epoch 77, 3 records", h, err, int64(1<<40))
+	await.NoError(t, err)
+	gotFields := map[string]int64{"base": h.BaseOffset, "last": h.LastOffset(), "next": h.NextOffset()}
+	wantFields := map[string]int64{"base": 1 << 40, "last": 1<<40 + 2, "next": 1<<40 + 3}
+	if diff := cmp.Diff(wantFields, gotFields); diff != "" {
+		t.Errorf("offsets (-want +got):\n%s", diff)
+	}
+	if h.LeaderEpoch != 77 {
+		t.Errorf("h.LeaderEpoch = %v, want 77", h.LeaderEpoch)
 	}
 	if got := decode(t, encoded)[2].Offset; got != 1<<40+2 {
 		t.Errorf("the third record has offset %d, want %d", got, int64(1<<40+2))
@@ -217,8 +226,11 @@ func TestMalformedRecords(t *testing.T) {
 func TestGapsBetweenOffsets(t *testing.T) {
 	b := withHeader(metadata.CodecNone, 2, 9, varints(6, "\x00", 0, 2, -1, -1, 0, 6, "\x00", 0, 7, -1, -1, 0))
 	records, err := tryDecode(b, MaxSize)
-	if err != nil || len(records) != 2 || records[0].Offset != 2 || records[1].Offset != 7 {
-		t.Errorf("got %+v, %v; want records 2 and 7", records, err)
+	if err != nil || len(records) != 2 {
+		t.Fatalf("got %+v, %v; want 2 records", records, err)
+	}
+	if diff := cmp.Diff([]int64{2, 7}, []int64{records[0].Offset, records[1].Offset}); diff != "" {
+		t.Errorf("offsets (-want +got):\n%s", diff)
 	}
 }
 

@@ -73,8 +73,17 @@ func withdrawAfterOutage(t *testing.T, arrived int, outage time.Duration) {
 	}
 	responded, failed := plain.count()
 	asked, withdrawn := w.count()
-	if responded+asked != records+1 || failed > 0 || outage > StalledAfter && withdrawn != asked || outage < StalledAfter && withdrawn > 0 {
-		t.Errorf("%d of %d plain records have failed, and %d of %d others", failed, responded, withdrawn, asked)
+	if responded+asked != records+1 {
+		t.Errorf("got %d plain records and %d others, want %d in total", responded, asked, records+1)
+	}
+	if failed > 0 {
+		t.Errorf("%d of %d plain records have failed", failed, responded)
+	}
+	if outage > StalledAfter && withdrawn != asked {
+		t.Errorf("%d of %d records were withdrawn in a long outage, want all", withdrawn, asked)
+	}
+	if outage < StalledAfter && withdrawn > 0 {
+		t.Errorf("%d records were withdrawn in a short outage, want none", withdrawn)
 	}
 }
 

@@ -141,8 +141,12 @@ func TestLimits(t *testing.T) {
 		err = w.Add(makeBatch(t, i, value), 10*i, arrival(i))
 	}
 	h, firstErr := w.Finish()
-	if !errors.Is(err, ErrFileFull) || firstErr != nil || len(file) > 20_000 || len(file) < 18_000 {
-		t.Fatalf("errors %v and %v, %d bytes; want ErrFileFull at nearly 20,000 bytes", err, firstErr, len(file))
+	if !errors.Is(err, ErrFileFull) {
+		t.Fatalf("got %v, want ErrFileFull", err)
+	}
+	await.NoError(t, firstErr)
+	if len(file) > 20_000 || len(file) < 18_000 {
+		t.Fatalf("the file has %d bytes, want nearly 20,000", len(file))
 	}
 	if want := (h.Next + 2) / 3; int64(h.Blocks) != want {
 		t.Errorf("%d batches in %d blocks, want %d", h.Next, h.Blocks, want)

@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"testing"
 
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -164,8 +165,15 @@ func TestProducersEncodeIsBounded(t *testing.T) {
 	}
 	b := p.Encode()
 	got, err := DecodeProducers(b)
-	if err != nil || len(b) > MaxProducersBytes || len(got.byID) < 30 || got.End() != p.End() {
-		t.Fatalf("error %v, %d bytes, %d producers; want at most %d bytes and at least 30 producers", err, len(b), len(got.byID), MaxProducersBytes)
+	await.NoError(t, err)
+	if len(b) > MaxProducersBytes {
+		t.Fatalf("got %d bytes, want at most %d", len(b), MaxProducersBytes)
+	}
+	if len(got.byID) < 30 {
+		t.Fatalf("got %d producers, want at least 30", len(got.byID))
+	}
+	if got.End() != p.End() {
+		t.Fatalf("got.End() = %v, want %v", got.End(), p.End())
 	}
 	if got.byID[1<<62|MaxProducers-1] == nil {
 		t.Fatal("the producer that appended last is missing")

@@ -5,6 +5,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
@@ -48,8 +50,14 @@ func TestFollowerStartsAfterLostRecords(t *testing.T) {
 			fresh.awaitEnd(testPartition, 300)
 			fresh.wantBounds(20, 300)
 			lead.wantRead(nil, 20)
-			if l := lead.store.Losses(); len(l) == 0 || l[0].Stream != testPartition.Stream || l[0].First != 0 || l[len(l)-1].Last != 19 {
-				t.Errorf("losses: %+v, want offsets 0 to 19", l)
+			l := lead.store.Losses()
+			if len(l) == 0 {
+				t.Fatal("no loss is reported")
+			}
+			got := map[string]any{"stream": l[0].Stream, "first": l[0].First, "last": l[len(l)-1].Last}
+			want := map[string]any{"stream": testPartition.Stream, "first": int64(0), "last": int64(19)}
+			if diff := cmp.Diff(want, got); diff != "" {
+				t.Errorf("losses (-want +got):\n%s", diff)
 			}
 		}))
 	}

@@ -11,6 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -152,8 +154,14 @@ func (site *fakeSite) awaitNeeds(g, other *fakeGateway, first int64) {
 		if len(waits) != 1 || len(waits[0].WaitingFor) != 1 {
 			return false
 		}
-		if s := waits[0]; s.WaitingFor[0] != other.node || s.First != first || s.Last != first+9 || s.Reason == "" {
-			site.t.Fatalf("status %+v, want offsets %d to %d, gateway %d and a reason", s, first, first+9, other.node)
+		s := waits[0]
+		gotFields := map[string]any{"waiting for": s.WaitingFor[0], "first": s.First, "last": s.Last}
+		wantFields := map[string]any{"waiting for": other.node, "first": first, "last": first + 9}
+		if diff := cmp.Diff(wantFields, gotFields); diff != "" {
+			site.t.Fatalf("repair status (-want +got):\n%s", diff)
+		}
+		if s.Reason == "" {
+			site.t.Fatalf("the status %+v has no reason", s)
 		}
 		return true
 	}, "gateway %d to report that it needs gateway %d", g.node, other.node)

@@ -7,6 +7,9 @@ import (
 	"reflect"
 	"slices"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 )
 
 const testSize = 16 * PageSize
@@ -229,12 +232,12 @@ func TestFooterRoundTrip(t *testing.T) {
 		}
 		for ref, e := range f.Index {
 			g, s := got.Index[ref], sum.Index[ref]
-			if g.Base != e.Base || g.Next != e.Next || g.Bytes != e.Bytes || g.TruncatedTo != e.TruncatedTo || g.Times != e.Times ||
-				len(g.Refs) != len(e.Refs) || len(e.Refs) > 0 && !reflect.DeepEqual(g.Refs, e.Refs) {
-				t.Fatalf("seed %d, partition %d: got %+v, want %+v", seed, ref, g, e)
+			if diff := cmp.Diff(e, g, cmp.Comparer(slices.Equal[[]BatchRef])); diff != "" {
+				t.Fatalf("seed %d, partition %d: index (-want +got):\n%s", seed, ref, diff)
 			}
-			if s.Base != e.Base || s.Next != e.Next || s.Times != e.Times || s.Refs != nil {
-				t.Fatalf("seed %d, partition %d: summary %+v, want %+v without references", seed, ref, s, e)
+			wantSummary := &PartitionIndex{Base: e.Base, Next: e.Next, Times: e.Times}
+			if diff := cmp.Diff(wantSummary, s, cmpopts.IgnoreFields(PartitionIndex{}, "Bytes", "TruncatedTo")); diff != "" {
+				t.Fatalf("seed %d, partition %d: summary (-want +got):\n%s", seed, ref, diff)
 			}
 		}
 	}
@@ -266,8 +269,12 @@ func TestIndexFind(t *testing.T) {
 	}
 	x.Truncate(1, 16)
 	x.Append(1, 16, 20, 0, 0, 9000, 80)
-	if e := x[1]; e.Base != 10 || e.Next != 20 || e.Refs[2].Pos != 9000 || e.Bytes != 240 || e.TruncatedTo != 16 {
-		t.Errorf("after truncating at 16 and appending: got %+v, want offsets 10 to 19, 240 bytes, the last batch at 9000", e)
+	wantIndex := &PartitionIndex{Base: 10, Next: 20, Bytes: 240, TruncatedTo: 16}
+	if diff := cmp.Diff(wantIndex, x[1], cmpopts.IgnoreFields(PartitionIndex{}, "Refs", "Times")); diff != "" {
+		t.Errorf("after truncating at 16 and appending (-want +got):\n%s", diff)
+	}
+	if pos := x[1].Refs[2].Pos; pos != 9000 {
+		t.Errorf("the last batch is at %d, want 9000", pos)
 	}
 	x.Truncate(1, 4) // below all batches
 	x.Append(1, 4, 5, 0, 0, 10000, 80)
