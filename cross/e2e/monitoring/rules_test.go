@@ -54,8 +54,17 @@ func TestRulesAreComplete(t *testing.T) {
 	}
 	for name, r := range all {
 		severity := r.Labels["severity"]
-		if severity != "critical" && severity != "warning" || r.For == 0 || r.Annotations["summary"] == "" || r.Annotations["description"] == "" {
-			t.Errorf("%s lacks a severity, a time, a summary or a description", name)
+		if severity != "critical" && severity != "warning" {
+			t.Errorf("%s: got the severity %q, want critical or warning", name, severity)
+		}
+		if r.For == 0 {
+			t.Errorf("%s: the rule has no time", name)
+		}
+		if r.Annotations["summary"] == "" {
+			t.Errorf("%s: the rule has no summary", name)
+		}
+		if r.Annotations["description"] == "" {
+			t.Errorf("%s: the rule has no description", name)
 		}
 	}
 }

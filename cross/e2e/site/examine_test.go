@@ -6,7 +6,10 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/cross/internal/rig"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
 
@@ -90,8 +93,15 @@ func TestExaminePartitionWithoutInSyncReplica(t *testing.T) {
 	a := journal(t, "a", oneBatch(0, 0, message(l, "a", true)))
 	lone := metadata.PartitionID{Stream: p0.Stream, Partition: 1}
 	f, err := Examine([]*Journal{a}, map[metadata.PartitionID][]string{p0: {"a"}, lone: {}}, l)
-	if err != nil || f.Unreadable.Count != 1 || f.Records != 1 || len(f.Problems()) != 1 {
-		t.Errorf("got %v, problems %q, %d records; want 1 problem and 1 record", err, f.Problems(), f.Records)
+	await.NoError(t, err)
+	if f.Unreadable.Count != 1 {
+		t.Errorf("f.Unreadable.Count = %v, want 1", f.Unreadable.Count)
+	}
+	if f.Records != 1 {
+		t.Errorf("f.Records = %v, want 1", f.Records)
+	}
+	if len(f.Problems()) != 1 {
+		t.Errorf("got the problems %q, want 1", f.Problems())
 	}
 }
 
@@ -128,13 +138,19 @@ func TestTruncateLog(t *testing.T) {
 	if n := log.truncate(9, false); n != 0 || log.Next != 4 {
 		t.Errorf("truncated past the log end: got %d and log end offset %d, want 0 and 4", n, log.Next)
 	}
-	if n := log.truncate(2, false); n != 1 || log.Next != 2 || len(log.Batches) != 2 || len(log.OnDisk) != 4 {
-		t.Errorf("truncated at 2: got %+v, want 2 batches in the log and 4 on disk", log)
+	n := log.truncate(2, false)
+	gotFields := map[string]any{"removed": n, "next": log.Next, "batches": len(log.Batches), "on disk": len(log.OnDisk)}
+	wantFields := map[string]any{"removed": 1, "next": int64(2), "batches": 2, "on disk": 4}
+	if diff := cmp.Diff(wantFields, gotFields); diff != "" {
+		t.Errorf("truncated at 2 (-want +got):\n%s", diff)
 	}
 	if err := log.append(oneBatch(1, 0, Record{})); err == nil {
 		t.Error("appended a batch below the log end offset, want an error")
 	}
-	if n := log.truncate(7, true); n != 1 || log.Start != 7 || log.Next != 7 || len(log.Batches) != 0 {
-		t.Errorf("reset at 7: got %+v, want an empty log that begins at offset 7", log)
+	n = log.truncate(7, true)
+	gotFields = map[string]any{"removed": n, "start": log.Start, "next": log.Next, "batches": len(log.Batches)}
+	wantFields = map[string]any{"removed": 1, "start": int64(7), "next": int64(7), "batches": 0}
+	if diff := cmp.Diff(wantFields, gotFields); diff != "" {
+		t.Errorf("reset at 7 (-want +got):\n%s", diff)
 	}
 }

@@ -184,8 +184,11 @@ func TestSeries(t *testing.T) {
 		const values = s.points("x").map(p => p[1])
 		return [values.length, Math.min(...values), Math.max(...values)]
 	})`)
-	if got[0] < 1000 || got[0] > 4000 || got[1] != -500 || got[2] != 500 {
-		t.Errorf("got %g points from %g to %g, want a few thousand from -500 to 500", got[0], got[1], got[2])
+	if got[0] < 1000 || got[0] > 4000 {
+		t.Errorf("got %g points, want a few thousand", got[0])
+	}
+	if got[1] != -500 || got[2] != 500 {
+		t.Errorf("got values from %g to %g, want -500 to 500", got[1], got[2])
 	}
 }
 

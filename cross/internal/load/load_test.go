@@ -10,6 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/base/await"
 )
 
@@ -69,9 +71,23 @@ func TestLatencyIsTimeUntilPuback(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if r.Messages != int64(clients*window/delay) || r.PerSecond() != 1000 || r.Percentile(0) != delay || r.Percentile(100) != delay || calls != 2 {
-			t.Errorf("got %d messages, %.0f/s, latency %s to %s, %d calls of AtStartAndEnd; want %d, 1000/s, %s, 2 calls",
-				r.Messages, r.PerSecond(), r.Percentile(0), r.Percentile(100), calls, int64(clients*window/delay), delay)
+		got := map[string]any{
+			"messages":    r.Messages,
+			"per second":  r.PerSecond(),
+			"min latency": r.Percentile(0),
+			"max latency": r.Percentile(100),
+		}
+		want := map[string]any{
+			"messages":    int64(clients * window / delay),
+			"per second":  float64(1000),
+			"min latency": delay,
+			"max latency": delay,
+		}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("result (-want +got):\n%s", diff)
+		}
+		if calls != 2 {
+			t.Errorf("AtStartAndEnd was called %d times, want 2", calls)
 		}
 	})
 }
