@@ -40,8 +40,14 @@ func TestUnwrittenPositions(t *testing.T) {
 	for _, puts := range changes {
 		for _, put := range puts {
 			n++
-			if put.Seq != 2 || len(put.Cursor) != 101 || put.LeaderEpoch != 1 || put.Epoch != 2 {
-				t.Fatalf("got %+v, want the second cursor", put)
+			if put.Seq != 2 || len(put.Cursor) != 101 {
+				t.Fatalf("got number %d with %d bytes, want the second cursor with 101", put.Seq, len(put.Cursor))
+			}
+			if put.LeaderEpoch != 1 {
+				t.Fatalf("put.LeaderEpoch = %v, want 1", put.LeaderEpoch)
+			}
+			if put.Epoch != 2 {
+				t.Fatalf("put.Epoch = %v, want 2", put.Epoch)
 			}
 		}
 		if len(puts) > metadata.MaxDrains {
@@ -56,8 +62,17 @@ func TestUnwrittenPositions(t *testing.T) {
 		c.markWritten(puts)
 	}
 	remaining := c.unwritten()
-	if len(remaining) != 1 || len(remaining[0]) != 1 || remaining[0][0].Partition != first || remaining[0][0].Seq != 3 || string(c.Get("drain/s/0")) != "newer" {
-		t.Fatalf("after the write: got %+v, want only the newer position", remaining)
+	if len(remaining) != 1 || len(remaining[0]) != 1 {
+		t.Fatalf("after the write: got %+v, want one position", remaining)
+	}
+	if remaining[0][0].Partition != first {
+		t.Fatalf("after the write: remaining[0][0].Partition = %v, want %v", remaining[0][0].Partition, first)
+	}
+	if remaining[0][0].Seq != 3 {
+		t.Fatalf("after the write: remaining[0][0].Seq = %v, want 3", remaining[0][0].Seq)
+	}
+	if string(c.Get("drain/s/0")) != "newer" {
+		t.Fatalf("after the write: c.Get(\"drain/s/0\") = %q, want \"newer\"", string(c.Get("drain/s/0")))
 	}
 	for p := range c.drains {
 		c.drains[p].latest = make([]byte, 4096)

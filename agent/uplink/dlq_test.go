@@ -12,6 +12,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/agent/admin/tail"
 	"cistern/agent/api"
 	"cistern/agent/health/warn"
@@ -141,8 +143,17 @@ func TestDLQPowerCuts(t *testing.T) {
 			if got := deadLettered(t, q); !slices.Equal(got, want) {
 				t.Fatalf("cut after %d (%s), %v: got records %q, want %q", cut, disk.CutAt(), unsynced, got, want)
 			}
-			if s := q.status(nil); s.Records != 12 || s.Key != "device-11" || len(s.Reasons) != 2 || s.Reasons[0].Records != 6 || s.Reasons[1].Records != 6 {
-				t.Fatalf("cut after %d (%s): got status %+v, want 12 records", cut, disk.CutAt(), s)
+			s := q.status(nil)
+			if len(s.Reasons) != 2 {
+				t.Fatalf("cut after %d (%s): got the reasons %+v, want 2", cut, disk.CutAt(), s.Reasons)
+			}
+			if s.Key != "device-11" {
+				t.Fatalf("cut after %d (%s): s.Key = %q, want \"device-11\"", cut, disk.CutAt(), s.Key)
+			}
+			gotFields := map[string]int64{"total": s.Records, "first reason": s.Reasons[0].Records, "second reason": s.Reasons[1].Records}
+			wantFields := map[string]int64{"total": 12, "first reason": 6, "second reason": 6}
+			if diff := cmp.Diff(wantFields, gotFields); diff != "" {
+				t.Fatalf("cut after %d (%s): records (-want +got):\n%s", cut, disk.CutAt(), diff)
 			}
 			q.close()
 			cuts++
@@ -166,8 +177,16 @@ func TestDLQStatus(t *testing.T) {
 	q.mustAdd(t, damaged, damaged, orphaned, other, orphaned) // the drain may add a batch again
 	for range 2 {
 		s := q.status(nil)
-		if s == nil || s.Records != 5 || s.Streams["mqtt"] != 4 || s.Streams[other.Partition.Stream] != 1 || s.Reason != damaged.Detail {
-			t.Errorf("got status %+v, want 5 records", s)
+		if s == nil {
+			t.Fatal("the DLQ has no status")
+		}
+		got := map[string]int64{"total": s.Records, "mqtt": s.Streams["mqtt"], "other": s.Streams[other.Partition.Stream]}
+		want := map[string]int64{"total": 5, "mqtt": 4, "other": 1}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("records (-want +got):\n%s", diff)
+		}
+		if s.Reason != damaged.Detail {
+			t.Errorf("s.Reason = %v, want %v", s.Reason, damaged.Detail)
 		}
 		q.close()
 		q = dlqOn(t, vfs.OS, data, 0)
@@ -253,8 +272,17 @@ func TestCommandsWithClosedDLQ(t *testing.T) {
 		_, retryErr := a.RetryDrain(t.Context(), api.RetryRequest{Partition: api.AllPartitions})
 		_, skipErr := a.SkipDrain(t.Context(), api.SkipRequest{Stream: metadata.DLQStream, DryRun: true})
 		tailErr := a.TailDLQ(t.Context(), api.TailQuery{Stream: metadata.DLQStream, Filter: "#"}, nil)
-		if (retryErr != nil) != closed || (skipErr != nil) != closed || (tailErr != nil) != closed || (a.status().DLQ != nil) != closed {
-			t.Errorf("closed %v: got %v; %v; %v; and the status %+v", closed, retryErr, skipErr, tailErr, a.status().DLQ)
+		if (retryErr != nil) != closed {
+			t.Errorf("closed %v: RetryDrain returned %v", closed, retryErr)
+		}
+		if (skipErr != nil) != closed {
+			t.Errorf("closed %v: SkipDrain returned %v", closed, skipErr)
+		}
+		if (tailErr != nil) != closed {
+			t.Errorf("closed %v: TailDLQ returned %v", closed, tailErr)
+		}
+		if (a.status().DLQ != nil) != closed {
+			t.Errorf("closed %v: got the status %+v", closed, a.status().DLQ)
 		}
 		if closed {
 			os.RemoveAll(filepath.Dir(obstacle))

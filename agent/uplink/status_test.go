@@ -5,6 +5,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/bridge/drain/sinktest"
@@ -35,8 +37,16 @@ func TestBacklog(t *testing.T) {
 		t.Errorf("backlog of the empty partition: got %+v, want none", empty.Backlog)
 	}
 	b := got.Backlog
-	if got.HighWatermark != 3 || got.Cursor != -1 || b.Records != 3 || b.Bytes < 3*batch.HeaderLen || b.OldestSeconds < 3599 || b.OldestSeconds > 3700 {
-		t.Errorf("partition with 3 records: got %+v, want them in the backlog, 1 hour old", got)
+	gotFields := map[string]int64{"high watermark": got.HighWatermark, "cursor": got.Cursor, "backlog": b.Records}
+	wantFields := map[string]int64{"high watermark": 3, "cursor": -1, "backlog": 3}
+	if diff := cmp.Diff(wantFields, gotFields); diff != "" {
+		t.Errorf("partition with 3 records (-want +got):\n%s", diff)
+	}
+	if b.Bytes < 3*batch.HeaderLen {
+		t.Errorf("the backlog has %d bytes, want at least 3 batch headers", b.Bytes)
+	}
+	if b.OldestSeconds < 3599 || b.OldestSeconds > 3700 {
+		t.Errorf("the backlog is %v s old, want 1 hour", b.OldestSeconds)
 	}
 	if d.Streams[0].Backlog != b || d.BacklogTotal() != b {
 		t.Errorf("backlog of the stream: got %+v, want %+v", d.Streams[0].Backlog, b)

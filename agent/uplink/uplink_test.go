@@ -17,6 +17,7 @@ import (
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/status"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -117,8 +118,18 @@ brokers = ["127.0.0.1:1"]
 mode = "at_least_once"
 `)
 	c := a.drainConfig()
-	if c.Order != drain.OrderLiveFirst || !c.AddsIDs || c.Limiter == nil || c.LaneFor("alarms") != "alarm" || c.LaneFor("mqtt") != "normal" {
-		t.Errorf("drain configuration: got %+v, want the options of the uplink section", c)
+	gotFields := map[string]any{
+		"order":          c.Order,
+		"adds IDs":       c.AddsIDs,
+		"lane of alarms": c.LaneFor("alarms"),
+		"lane of mqtt":   c.LaneFor("mqtt"),
+	}
+	wantFields := map[string]any{"order": drain.OrderLiveFirst, "adds IDs": true, "lane of alarms": "alarm", "lane of mqtt": "normal"}
+	if diff := cmp.Diff(wantFields, gotFields); diff != "" {
+		t.Errorf("drain configuration (-want +got):\n%s", diff)
+	}
+	if c.Limiter == nil {
+		t.Error("the drain has no limiter")
 	}
 	if c.Linger != 2*time.Second {
 		t.Errorf("linger: got %s, want 2s", c.Linger)
@@ -135,8 +146,15 @@ mode = "at_least_once"
 		t.Errorf("status (-want +got):\n%s", diff)
 	}
 	k, err := a.kafkaConfig()
-	if err != nil || k.Mode != kafkasink.ModeAtLeastOnce || k.Client.Dial == nil || k.RequestBytes != metadata.MaxBatchBytes {
-		t.Errorf("Kafka configuration: got %+v, %v; want mode %v", k, err, kafkasink.ModeAtLeastOnce)
+	await.NoError(t, err)
+	if k.Mode != kafkasink.ModeAtLeastOnce {
+		t.Errorf("k.Mode = %v, want %v", k.Mode, kafkasink.ModeAtLeastOnce)
+	}
+	if k.Client.Dial == nil {
+		t.Error("the Kafka client has no dialer")
+	}
+	if k.RequestBytes != metadata.MaxBatchBytes {
+		t.Errorf("k.RequestBytes = %v, want %v", k.RequestBytes, metadata.MaxBatchBytes)
 	}
 }
 
