@@ -172,8 +172,14 @@ func TestTail(t *testing.T) {
 	var got []api.TailRecord
 	q := api.TailQuery{Filter: "plant/#", Beginning: true, Limit: 2, Follow: true}
 	err := api.NewClient(s.Socket).Tail(t.Context(), q, func(r *api.TailRecord) error { got = append(got, *r); return nil })
-	if err != nil || len(got) != 2 || *got[0].Value != `{"c":71.3}` || got[1].Value != nil || got[1].ValueBase64[0] != 0xff {
+	if err != nil || len(got) != 2 {
 		t.Fatalf("got %+v, %v; want both records", got, err)
+	}
+	if *got[0].Value != `{"c":71.3}` {
+		t.Fatalf("*got[0].Value = %v, want %v", *got[0].Value, `{"c":71.3}`)
+	}
+	if got[1].Value != nil || got[1].ValueBase64[0] != 0xff {
+		t.Fatalf("second record: got %+v, want only a base64 value that starts with 0xff", got[1])
 	}
 	if got := <-g.tails; got != q {
 		t.Errorf("query: got %+v, want %+v", got, q)

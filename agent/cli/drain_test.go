@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/agent/api"
 	"cistern/bridge/status"
 	"cistern/gossip/base/await"
@@ -46,11 +48,24 @@ func TestDrainOutput(t *testing.T) {
 	v.json = true
 	await.NoError(t, v.show(&lines, d, false))
 	var out drainJSON
-	if err := json.Unmarshal(lines.Bytes(), &out); err != nil || out.BacklogRecords != 9900 || out.SecondsLeft == nil || *out.SecondsLeft != 99 || strings.Count(lines.String(), "\n") != 1 {
-		t.Errorf("JSON: got %+v, %v; want one line with 9900 records and 99 s left", out, err)
+	await.NoError(t, json.Unmarshal(lines.Bytes(), &out))
+	if out.BacklogRecords != 9900 {
+		t.Errorf("out.BacklogRecords = %v, want 9900", out.BacklogRecords)
 	}
-	if p := out.Partitions[0]; !p.Assigned || p.Stream != "mqtt" || p.State != "draining" || p.Backlog.Records != 9900 || out.Partitions[1].Assigned {
-		t.Errorf("partitions in JSON: got %+v, want only the first one drained here", out.Partitions)
+	if out.SecondsLeft == nil || *out.SecondsLeft != 99 {
+		t.Errorf("got %s, want 99 s left", lines.String())
+	}
+	if strings.Count(lines.String(), "\n") != 1 {
+		t.Errorf("got %q, want one line", lines.String())
+	}
+	p := out.Partitions[0]
+	gotFields := map[string]any{"assigned": p.Assigned, "stream": p.Stream, "state": p.State, "backlog": p.Backlog.Records}
+	wantFields := map[string]any{"assigned": true, "stream": "mqtt", "state": "draining", "backlog": int64(9900)}
+	if diff := cmp.Diff(wantFields, gotFields); diff != "" {
+		t.Errorf("first partition in JSON (-want +got):\n%s", diff)
+	}
+	if out.Partitions[1].Assigned {
+		t.Error("the second partition is drained here, want only the first")
 	}
 }
 

@@ -15,7 +15,6 @@ import (
 	"testing"
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
-
 	"github.com/google/go-cmp/cmp"
 
 	"cistern/agent/admin/audit"
@@ -200,8 +199,20 @@ func TestInitPrintsConfiguration(t *testing.T) {
 	for _, g := range []*realGateway{a, other} {
 		printed := g.run("site init --site plant-7 --gateways 1").stdout
 		c, err := config.Parse("", []byte(printed))
-		if err != nil || c.Gateway.Site != "plant-7" || c.Site.BootstrapExpect != 1 || !c.Site.MDNS || len(c.Site.Operators) != 1 {
-			t.Fatalf("got %+v, %v from\n%s", c.Site, err, printed)
+		if err != nil {
+			t.Fatalf("%v in\n%s", err, printed)
+		}
+		if c.Gateway.Site != "plant-7" {
+			t.Fatalf("c.Gateway.Site = %q, want \"plant-7\"", c.Gateway.Site)
+		}
+		if c.Site.BootstrapExpect != 1 {
+			t.Fatalf("c.Site.BootstrapExpect = %v, want 1", c.Site.BootstrapExpect)
+		}
+		if !c.Site.MDNS {
+			t.Fatalf("mDNS is off in\n%s", printed)
+		}
+		if len(c.Site.Operators) != 1 {
+			t.Fatalf("len(c.Site.Operators) = %v, want 1", len(c.Site.Operators))
 		}
 		g.addPorts()
 		g.write("cistern.toml", printed+"[mqtt]\nlistener = []\n")

@@ -146,8 +146,12 @@ func TestOverlayPaths(t *testing.T) {
 	}
 	// An overlay without a main file may contain lists of tables.
 	write(t, overlay, "log.level = 'warn'\n[[stream]]\nname = 'a'\n", 0o644)
-	if c, err := Load("", overlay); err != nil || c.Log.Level != "warn" || c.Streams[0].Name != "a" || c.Gateway.Data != filepath.Join(own, "cistern-data") {
-		t.Errorf("overlay without a configuration: got %+v, %v; want its values", c, err)
+	c, err = Load("", overlay)
+	await.NoError(t, err)
+	got := map[string]string{"level": c.Log.Level, "stream": c.Streams[0].Name, "data": c.Gateway.Data}
+	want := map[string]string{"level": "warn", "stream": "a", "data": filepath.Join(own, "cistern-data")}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("overlay without a configuration (-want +got):\n%s", diff)
 	}
 }
 

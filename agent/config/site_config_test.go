@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/base/await"
 )
 
@@ -69,8 +71,17 @@ address = "127.0.0.1:3"
 	for _, s := range c.Streams {
 		names = append(names, s.Name)
 	}
-	if c.Gateway.Name != "gateway-1" || c.MQTT.KeepAlive != time.Hour || c.Uplink.BytesPerSecond != 64<<10 || filepath.Base(filepath.Dir(c.MQTT.ACLFile)) != "site-config" {
-		t.Errorf("single options: got %+v", c)
+	if c.Gateway.Name != "gateway-1" {
+		t.Errorf("c.Gateway.Name = %q, want \"gateway-1\"", c.Gateway.Name)
+	}
+	if c.MQTT.KeepAlive != time.Hour {
+		t.Errorf("c.MQTT.KeepAlive = %v, want %v", c.MQTT.KeepAlive, time.Hour)
+	}
+	if c.Uplink.BytesPerSecond != 64<<10 {
+		t.Errorf("c.Uplink.BytesPerSecond = %v, want %v", c.Uplink.BytesPerSecond, 64<<10)
+	}
+	if filepath.Base(filepath.Dir(c.MQTT.ACLFile)) != "site-config" {
+		t.Errorf("the ACL file is %s, want one in site-config", c.MQTT.ACLFile)
 	}
 	if alarms.CommitWindow != 20*time.Millisecond || alarms.MinInsync != 1 || strings.Join(names, " ") != "alarms values new mqtt" {
 		t.Errorf("streams: got %v, alarms %+v; want the window from the site config and min_insync from the local config", names, alarms)
@@ -89,8 +100,11 @@ address = "127.0.0.1:3"
 
 func TestSiteConfigWithoutLocalConfig(t *testing.T) {
 	c, err := loadWith(t, "", "log.level = 'warn'\n[[stream]]\nname = 'a'")
-	if err != nil || c.Log.Level != "warn" || c.Gateway.Data != Default().Gateway.Data || c.Streams[0].Name != "a" {
-		t.Errorf("got %+v, %v", c, err)
+	await.NoError(t, err)
+	got := map[string]string{"level": c.Log.Level, "data": c.Gateway.Data, "stream": c.Streams[0].Name}
+	want := map[string]string{"level": "warn", "data": Default().Gateway.Data, "stream": "a"}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("options (-want +got):\n%s", diff)
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"unicode/utf16"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 // utf16Text encodes s as UTF-16, the way Windows writes it.
@@ -65,8 +67,16 @@ func TestSyntaxErrorNamesWrongCharacter(t *testing.T) {
 			_, d := read(inputs...)
 			if len(d.errors) != 1 {
 				t.Errorf("%s: got %v, want one error", name, d.err())
-			} else if wrong := d.errors[0]; wrong.File != "f" || wrong.Line != tc.line || wrong.Column != tc.column || !strings.Contains(wrong.Problem, tc.want) {
-				t.Errorf("%s: got %v, want %q at f:%d:%d", name, wrong, tc.want, tc.line, tc.column)
+				continue
+			}
+			wrong := d.errors[0]
+			gotFields := map[string]any{"file": wrong.File, "line": wrong.Line, "column": wrong.Column}
+			wantFields := map[string]any{"file": "f", "line": tc.line, "column": tc.column}
+			if diff := cmp.Diff(wantFields, gotFields); diff != "" {
+				t.Errorf("%s: position (-want +got):\n%s", name, diff)
+			}
+			if !strings.Contains(wrong.Problem, tc.want) {
+				t.Errorf("%s: got the problem %q, want %q", name, wrong.Problem, tc.want)
 			}
 		}
 	}

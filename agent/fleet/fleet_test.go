@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/agent/api"
 	"cistern/gossip/base/await"
 )
@@ -169,8 +171,14 @@ func TestUnreadIsNeverSafe(t *testing.T) {
 			test.then(&f)
 			for _, site := range []string{"", "a"} {
 				v := f.View(start, site)
-				if index(v.Problems, test.code) < 0 || v.Summary.Healthy || v.Sites[0].Summary.Healthy || !strings.HasSuffix(v.Summary.Text, "The state is not fully known.") {
-					t.Errorf("site %q: got %+v, the row %+v, and %+v", site, v.Summary, v.Sites[0].Summary, v.Problems)
+				if index(v.Problems, test.code) < 0 {
+					t.Errorf("site %q: got the problems %+v, want %s", site, v.Problems, test.code)
+				}
+				if v.Summary.Healthy || v.Sites[0].Summary.Healthy {
+					t.Errorf("site %q: got %+v and the row %+v, want neither to be healthy", site, v.Summary, v.Sites[0].Summary)
+				}
+				if !strings.HasSuffix(v.Summary.Text, "The state is not fully known.") {
+					t.Errorf("site %q: %q does not say that the state is not fully known", site, v.Summary.Text)
 				}
 			}
 		})
@@ -193,8 +201,13 @@ func TestSites(t *testing.T) {
 	}
 	v := f.View(start, "")
 	v.Shorten("", 20)
-	if v.Sites[0].Name != "plant-999" || v.Sites[1].Name != "plant-500" || v.MoreSites != 980 || v.Total.Gateways != 3000 || len(mustMarshal(t, v)) > 12_000 {
-		t.Errorf("got %s", mustMarshal(t, v))
+	gotFields := map[string]any{"first": v.Sites[0].Name, "second": v.Sites[1].Name, "more sites": v.MoreSites, "gateways": v.Total.Gateways}
+	wantFields := map[string]any{"first": "plant-999", "second": "plant-500", "more sites": 980, "gateways": 3000}
+	if diff := cmp.Diff(wantFields, gotFields); diff != "" {
+		t.Errorf("shortened view (-want +got):\n%s", diff)
+	}
+	if len(mustMarshal(t, v)) > 12_000 {
+		t.Errorf("the view has %d bytes, want at most 12,000", len(mustMarshal(t, v)))
 	}
 	if want := "500 of 1,000 sites need attention. Nothing is lost."; v.Summary.Text != want {
 		t.Errorf("got %q, want %q", v.Summary.Text, want)

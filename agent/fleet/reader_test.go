@@ -203,8 +203,14 @@ func checkError(t *testing.T, r *Reader, problem, hint string) {
 	if !ok || !strings.HasPrefix(e.Error(), problem) || !strings.Contains(e.Hint, hint) {
 		t.Errorf("got %v with hint %+v, want %q with %q", err, e, problem, hint)
 	}
-	if len(v.Problems) != 1 || v.Problems[0].Code != api.ReportsUnread || !strings.Contains(v.Problems[0].Details[0], strings.Trim(hint[1:], "`")) || v.Summary.Healthy {
-		t.Errorf("got %+v, want the problem %s", v, api.ReportsUnread)
+	if len(v.Problems) != 1 || v.Problems[0].Code != api.ReportsUnread {
+		t.Fatalf("got the problems %+v, want only %s", v.Problems, api.ReportsUnread)
+	}
+	if !strings.Contains(v.Problems[0].Details[0], strings.Trim(hint[1:], "`")) {
+		t.Errorf("the details %q lack the hint %q", v.Problems[0].Details, hint)
+	}
+	if v.Summary.Healthy {
+		t.Errorf("got the summary %+v, want an unhealthy one", v.Summary)
 	}
 }
 

@@ -216,8 +216,14 @@ func TestEachWarningAtANeighbor(t *testing.T) {
 		s.warn(w.Code, own, 2)
 		v := NewView(start, "a", s)
 		p := v.Problems[0]
-		if v.Summary.Healthy || v.Summary.Severity != w.Severity || len(v.Summary.Text) > 90 || !strings.Contains(fmt.Sprint(p.Headline, p.Details), "g2") {
-			t.Errorf("%s: got %+v, with the details %q", w.Code, v.Summary, p.Details)
+		if v.Summary.Healthy || v.Summary.Severity != w.Severity {
+			t.Errorf("%s: got %+v, want an unhealthy summary with the severity %v", w.Code, v.Summary, w.Severity)
+		}
+		if len(v.Summary.Text) > 90 {
+			t.Errorf("%s: %q is longer than 90 bytes", w.Code, v.Summary.Text)
+		}
+		if !strings.Contains(fmt.Sprint(p.Headline, p.Details), "g2") {
+			t.Errorf("%s: neither %q nor %q names g2", w.Code, p.Headline, p.Details)
 		}
 	}
 }

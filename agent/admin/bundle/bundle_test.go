@@ -100,8 +100,14 @@ func TestLogKeepsLatestLines(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := b.String()
-	if len(got) > maxLogBytes || len(got) < maxLogBytes-100 || !strings.HasPrefix(got, "line ") || !strings.HasSuffix(got, last) {
-		t.Errorf("got %d bytes, from %.20q; want almost %d, in whole lines, with the last one", len(got), got, maxLogBytes)
+	if len(got) > maxLogBytes || len(got) < maxLogBytes-100 {
+		t.Errorf("got %d bytes, want almost %d", len(got), maxLogBytes)
+	}
+	if !strings.HasPrefix(got, "line ") {
+		t.Errorf("the log starts with %.20q, want a whole line", got)
+	}
+	if !strings.HasSuffix(got, last) {
+		t.Errorf("the log does not end with the last line, %q", last)
 	}
 }
 

@@ -172,8 +172,15 @@ func TestManyTopics(t *testing.T) {
 		t.Errorf("the index takes %d bytes, want at most %d", used, DefaultMaxBytes)
 	}
 	machines := tree.Children[0].Children[0].Children[0].Children[0]
-	if tree.Topics != 100_000 || tree.Omitted || len(machines.Children)+machines.More != 100_000 || len(machines.Children) != maxChildren {
-		t.Errorf("got %d topics (omitted: %t), of which %d are listed and %d are not", tree.Topics, tree.Omitted, len(machines.Children), machines.More)
+	got := map[string]any{
+		"topics":   tree.Topics,
+		"omitted":  tree.Omitted,
+		"machines": len(machines.Children) + machines.More,
+		"listed":   len(machines.Children),
+	}
+	want := map[string]any{"topics": 100_000, "omitted": false, "machines": 100_000, "listed": maxChildren}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("tree (-want +got):\n%s", diff)
 	}
 	if found := s.tree(TreeQuery{Search: "099999"}).Topics; found != 1 {
 		t.Errorf("a search found %d topics, want 1", found)

@@ -187,8 +187,14 @@ func TestGatewaysStartOneAtATime(t *testing.T) {
 	reject(s.states["a"], "broken")
 	s.broken["a"] = false
 	s.settle(t)
-	if r := s.Reports["a"]; len(s.starts) != 1 || r.Phase != configdata.Rejected || r.Reason != "broken" || s.Reports["c"].Phase != configdata.Ready {
-		t.Errorf("after the rejection: started %v, reports %v; want no other start", s.starts, s.Reports)
+	r := s.Reports["a"]
+	if len(s.starts) != 1 {
+		t.Errorf("after the rejection: started %v, want no other start", s.starts)
+	}
+	got := map[string]any{"phase of a": r.Phase, "reason of a": r.Reason, "phase of c": s.Reports["c"].Phase}
+	want := map[string]any{"phase of a": configdata.Rejected, "reason of a": "broken", "phase of c": configdata.Ready}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("reports after the rejection (-want +got):\n%s", diff)
 	}
 	s.Canceled.Revision = 1
 	s.settle(t)
@@ -204,8 +210,14 @@ func TestGatewaysStartOneAtATime(t *testing.T) {
 	s.Alive = []string{"a", "b", "c"} // b returns
 	s.settle(t)
 	for name, state := range s.states {
-		if state.Current == nil || state.Current.Revision != 2 || state.Candidate != nil || s.Reports[name].Phase != configdata.Running {
-			t.Errorf("%s: got %+v, want revision 2", name, state)
+		if state.Current == nil || state.Current.Revision != 2 {
+			t.Errorf("%s: the current config is %+v, want revision 2", name, state.Current)
+		}
+		if state.Candidate != nil {
+			t.Errorf("%s: state.Candidate = %v, want nil", name, state.Candidate)
+		}
+		if s.Reports[name].Phase != configdata.Running {
+			t.Errorf("%s: s.Reports[name].Phase = %v, want %v", name, s.Reports[name].Phase, configdata.Running)
 		}
 	}
 }

@@ -327,8 +327,15 @@ func TestSystemBoot(t *testing.T) {
 	c.source.Synced = func() bool { return false }
 	c.state.Store(Unsynced)
 	boot, monotonic, ok := batch.ParseClockMark(c.Mark(nil, time.Now()))
-	if up := c.source.Uptime().Milliseconds(); !ok || string(boot) != c.source.Boot || monotonic > up || monotonic < up-10_000 {
-		t.Errorf("got mark %q %d (%v), want %q %d", boot, monotonic, ok, c.source.Boot, up)
+	up := c.source.Uptime().Milliseconds()
+	if !ok {
+		t.Fatal("the mark can't be parsed")
+	}
+	if string(boot) != c.source.Boot {
+		t.Errorf("boot = %v, want %v", string(boot), c.source.Boot)
+	}
+	if monotonic > up || monotonic < up-10_000 {
+		t.Errorf("the mark has an uptime of %d ms, want up to 10 s less than %d", monotonic, up)
 	}
 }
 

@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/agent/config"
 	"cistern/agent/host/privdrop"
 	"cistern/agent/install/mosquitto"
@@ -171,9 +173,24 @@ brokers = ["k:9092"]
 	text := m.files[config.MainFile]
 	got, err := config.Parse("merged", text)
 	c.must(err)
-	if s := got.Bridges; len(s) != 3 || s[0].ClientID != "far" || string(m.files[s[2].PasswordFile]) != "p\n" || got.MQTT.Listeners[0].Address != ":1883" ||
-		!strings.Contains(string(text), "# The upstream.\n[uplink.kafka]") || len(m.notes) != 0 {
-		t.Errorf("got the notes %v, and\n%s", m.notes, text)
+	s := got.Bridges
+	if len(s) != 3 {
+		t.Fatalf("got %d bridges, want 3, in\n%s", len(s), text)
+	}
+	gotFields := map[string]string{
+		"client ID": s[0].ClientID,
+		"password":  string(m.files[s[2].PasswordFile]),
+		"listener":  got.MQTT.Listeners[0].Address,
+	}
+	wantFields := map[string]string{"client ID": "far", "password": "p\n", "listener": ":1883"}
+	if diff := cmp.Diff(wantFields, gotFields); diff != "" {
+		t.Errorf("merged config (-want +got):\n%s", diff)
+	}
+	if !strings.Contains(string(text), "# The upstream.\n[uplink.kafka]") {
+		t.Errorf("the upstream has lost its comment in\n%s", text)
+	}
+	if len(m.notes) != 0 {
+		t.Errorf("got the notes %v, want none", m.notes)
 	}
 	if name := got.MQTT.PasswordFile; name == "users" || string(m.files[name]) != "both:mosquitto\nown:gateway\n" {
 		t.Errorf("got the users %q in %s", m.files[name], name)
