@@ -38,13 +38,13 @@ func TestAccessOnSite(t *testing.T) {
 		}
 	})
 	a, b := gateways[0], gateways[1]
-	await.True(t, func() bool { return a.mqtt.Load() != nil && b.mqtt.Load() != nil }, "the MQTT servers")
+	await.True(t, func() bool { return a.servers.MQTT() != nil && b.servers.MQTT() != nil }, "the MQTT servers")
 	hash, _ := users.Hash("secret", true)
 	ctx := await.Context(t)
-	if err := a.userStore.Put(ctx, userlist.Change{Name: "adam", Value: hash}, userlist.Change{Name: "eve", Value: hash}); err != nil {
+	if err := a.access.Users.Put(ctx, userlist.Change{Name: "adam", Value: hash}, userlist.Change{Name: "eve", Value: hash}); err != nil {
 		t.Fatal(err)
 	}
-	await.True(t, func() bool { return b.users.Has("eve") }, "the users at the other gateway")
+	await.True(t, func() bool { return b.access.Verifier.Has("eve") }, "the users at the other gateway")
 	connect := func(at int, user string) paho.Client {
 		t.Helper()
 		c := paho.NewClient(paho.NewClientOptions().AddBroker("tcp://" + addresses[at]).SetClientID("plc").SetUsername(user).SetPassword("secret").
@@ -60,9 +60,9 @@ func TestAccessOnSite(t *testing.T) {
 		await.True(t, func() bool { return !c.IsConnectionOpen() }, "the connection to close: %s", reason)
 	}
 	device := connect(0, "adam")
-	await.True(t, func() bool { o, _ := b.sessions.IDOwner("plc"); return o.User == "adam" }, "the id's owner at the other gateway")
+	await.True(t, func() bool { o, _ := b.servers.SessionStore().IDOwner("plc"); return o.User == "adam" }, "the id's owner at the other gateway")
 	squatter := connect(1, "eve")
-	await.True(t, func() bool { _, ok := a.tables.sessions.Get(session.Key("plc", "eve")); return ok }, "the session at the other gateway")
+	await.True(t, func() bool { _, ok := a.sessions.Get(session.Key("plc", "eve")); return ok }, "the session at the other gateway")
 	device.Disconnect(0)
 	device = connect(0, "adam")
 	for _, c := range []paho.Client{device, squatter} {
@@ -74,22 +74,22 @@ func TestAccessOnSite(t *testing.T) {
 		t.Errorf("got the problems %+v, want one for eve's use of the id", all)
 	}
 
-	if err := a.forgetDevice(ctx, api.DeviceRequest{Client: "plc"}); err != nil {
+	if err := a.servers.ForgetDevice(ctx, api.DeviceRequest{Client: "plc"}); err != nil {
 		t.Fatal(err)
 	}
 	awaitEnd(device, "the id was freed")
 	awaitEnd(squatter, "the id was freed at another gateway")
-	if err := a.forgetDevice(ctx, api.DeviceRequest{Client: "plc"}); !errors.Is(err, session.ErrUnknownClient) {
+	if err := a.servers.ForgetDevice(ctx, api.DeviceRequest{Client: "plc"}); !errors.Is(err, session.ErrUnknownClient) {
 		t.Errorf("the second time: got %v, want ErrUnknownClient", err)
 	}
 
 	device = connect(0, "eve")
-	if err := b.userStore.Put(ctx, userlist.Change{Name: "eve", Value: userlist.Removed}); err != nil {
+	if err := b.access.Users.Put(ctx, userlist.Change{Name: "eve", Value: userlist.Removed}); err != nil {
 		t.Fatal(err)
 	}
 	awaitEnd(device, "its user was removed")
-	if !a.users.Account("eve").Removed || !slices.ContainsFunc(a.Status().MQTT.Problems, func(p problem.Problem) bool { return p.Kind == problem.AccessRevoked }) {
-		t.Errorf("got %+v and the problems %+v, want a removed user", a.users.Account("eve"), a.Status().MQTT.Problems)
+	if !a.access.Verifier.Account("eve").Removed || !slices.ContainsFunc(a.Status().MQTT.Problems, func(p problem.Problem) bool { return p.Kind == problem.AccessRevoked }) {
+		t.Errorf("got %+v and the problems %+v, want a removed user", a.access.Verifier.Account("eve"), a.Status().MQTT.Problems)
 	}
 }
 
@@ -102,7 +102,7 @@ func TestNamesNeedPasswordsOnceThereAreUsers(t *testing.T) {
 		addresses[i] = [2]string{porttest.Reserve(t), porttest.Reserve(t)}
 		c.MQTT.Listeners, c.Kafka.Address = []mqtt.Listener{{Address: addresses[i][0]}}, addresses[i][1]
 	})[0]
-	await.True(t, func() bool { return a.mqtt.Load() != nil }, "the MQTT server")
+	await.True(t, func() bool { return a.servers.MQTT() != nil }, "the MQTT server")
 	expect := func(user, password string, want bool) {
 		t.Helper()
 		c := paho.NewClient(paho.NewClientOptions().AddBroker("tcp://" + addresses[0][0]).SetUsername(user).SetPassword(password).SetProtocolVersion(4))
@@ -124,8 +124,8 @@ func TestNamesNeedPasswordsOnceThereAreUsers(t *testing.T) {
 	}
 	expect("admin", "any", true)
 	hash, _ := users.Hash("secret", true)
-	await.NoError(t, a.userStore.Put(await.Context(t), userlist.Change{Name: "admin", Value: hash}))
-	await.True(t, func() bool { return a.users.Has("admin") }, "the user")
+	await.NoError(t, a.access.Users.Put(await.Context(t), userlist.Change{Name: "admin", Value: hash}))
+	await.True(t, func() bool { return a.access.Verifier.Has("admin") }, "the user")
 	expect("admin", "any", false)
 	expect("admin", "secret", true)
 	expect("", "", true)

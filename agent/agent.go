@@ -3,111 +3,113 @@ package agent
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
-	"path/filepath"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/VictoriaMetrics/metrics"
 
+	"cistern/agent/access"
 	"cistern/agent/admin"
 	"cistern/agent/admin/audit"
 	"cistern/agent/admin/bundle"
 	"cistern/agent/bridges"
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
+	"cistern/agent/datadir"
 	"cistern/agent/health"
 	"cistern/agent/health/warn"
 	"cistern/agent/host/clock"
 	"cistern/agent/host/process"
 	"cistern/agent/rollout"
+	"cistern/agent/servers"
 	"cistern/agent/site"
+	"cistern/agent/streams"
 	"cistern/agent/uplink"
-	"cistern/bridge/auth/acl"
 	"cistern/bridge/auth/certs"
-	"cistern/bridge/auth/users"
 	"cistern/bridge/downlink"
-	"cistern/bridge/mqtt/relay"
-	"cistern/bridge/mqtt/retained"
-	"cistern/bridge/mqtt/session"
+	"cistern/bridge/mqtt"
+	"cistern/bridge/mqtt/roster"
 	"cistern/firmware/board"
 	"cistern/firmware/hardware"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/quota"
 	"cistern/segstore"
 	"cistern/segstore/ingest"
+	"cistern/segstore/table"
 )
 
 // Agent runs one gateway. It cannot be reused after it has stopped.
 type Agent struct {
 	config        config.Config
-	siteConfigDir *siteconfig.Dir // nil in tests
+	siteConfigDir *siteconfig.Dir
 	version       string
-	log           *slog.Logger
-	recent        *bundle.Log // the most recent log lines
-	incidents     *incident.Recorder
 	started       time.Time
-	clock         *clock.Clock
-	today         func() time.Time // for the uplink schedule; nil except in tests
-	health        *warn.Health
-	metrics       *metrics.Set
-	credentials   certs.CredentialSet
-	board         *board.Board
-	poweroff      func(context.Context) error // powers off the host; nil if the gateway is not allowed to
-	heartbeat     process.Heartbeat
 
-	// The parts, in the order in which open creates them.
+	// The host.
+	clock       *clock.Clock
+	today       func() time.Time // for the uplink schedule; nil except in tests
+	board       *board.Board
+	poweroff    func(context.Context) error // powers off the host; nil if the gateway is not allowed to
+	heartbeat   process.Heartbeat
+	dataDisk    hardware.Disk // as found at startup
+	instanceID  string        // see datadir.InstanceID
+	inMemory    string        // see warn.Facts
+	inContainer bool          // see warn.Facts
+
+	// Where the parts report. These depend on no part.
+	log         *slog.Logger
+	recent      *bundle.Log // the most recent log lines
+	incidents   *incident.Recorder
+	metrics     *metrics.Set
+	problems    *mqtt.Problems
+	roster      *roster.Roster
+	health      *warn.Health
+	credentials certs.CredentialSet
+
+	// The parts, in the order in which open creates them. Each uses only those above it, apart from connect.
 	store        *segstore.Store
 	diskQuota    *quota.Disk
-	relay        *relay.Relay  // nil on a standalone gateway
-	instanceID   string        // see newInstanceID
-	dataDisk     hardware.Disk // as found at startup
-	site         *site.Site    // a standalone site if there is no [site] section
-	bootTimes    *clock.BootTimes
-	budget       *ingest.Budget      // nil without a write budget
-	ingest       *ingest.Accumulator // for the streams of the site
-	localIngest  *ingest.Accumulator // for gateway-local streams
-	rejected     *rejectedLog
 	audit        *audit.Log
+	site         *site.Site
+	time         *clock.Timekeeper
+	budget       *ingest.Budget      // nil without a write budget
+	localIngest  *ingest.Accumulator // for gateway-local streams
+	ingest       *ingest.Accumulator // for the streams of the site
+	tables       *streams.Tables
+	sessions     *table.Table
+	routes       *streams.Routes
+	retained     *streams.Retained
 	auditedFiles *audit.FileWatch
-	tables       tables
-	retained     *retained.Index
-	caughtUp     chan struct{}       // see runRetained
-	siteConfig   *rollout.SiteConfig // nil without siteConfigDir
-	userStore    *users.Store
-	users        *users.Verifier      // authenticates MQTT and Kafka clients
-	acls         map[string]*acl.File // by path, see config.MQTT.ACLFiles
-	kafka        kafkaServer
+	access       *access.Control
 	upstream     *uplink.Upstream
 	bridges      bridges.Bridges
+	siteConfig   *rollout.SiteConfig
 	downlink     *downlink.Downlink
-	reporter     *health.Reporter
+	servers      *servers.Servers
 	status       *admin.Server
-
-	// These are set by serve, which sets mqtt last. Other goroutines read them only once mqtt holds a server.
-	routing  routing
-	sessions *session.Durable
-	mqtt     mqttServer
-
-	refusesClients atomic.Bool // this process opens no listeners; see awaitAdmission
-
-	// See warn.Facts.
-	inMemory    string
-	inContainer bool
-	awaitsSite  atomic.Bool
-	webUIError  atomic.Value // a string
+	reporter     *health.Reporter
 }
 
-// New returns an agent. Nothing is opened until it runs.
+// New returns an agent without a board or a site config. Nothing is opened until it runs.
 func New(c config.Config, version string, log *slog.Logger) *Agent {
-	c.Gateway.Name = Name(&c.Gateway)
-	recent := new(bundle.Log)
-	incidents := new(incident.Recorder)
-	log = incidents.Watch(keepRecent(log, recent))
-	return &Agent{config: c, version: version, log: log, recent: recent, incidents: incidents,
-		clock: clock.New(clock.System()), health: &warn.Health{Log: log}, metrics: metrics.NewSet(), board: new(board.Board)}
+	c.Gateway.Name = datadir.Name(&c.Gateway)
+	a := &Agent{
+		config:        c,
+		siteConfigDir: new(siteconfig.Dir),
+		version:       version,
+		clock:         clock.New(clock.System()),
+		board:         new(board.Board),
+		poweroff:      findPoweroff(),
+		recent:        new(bundle.Log),
+		incidents:     new(incident.Recorder),
+		metrics:       metrics.NewSet(),
+		roster:        roster.New(c.Gateway.Name),
+	}
+	a.log = a.incidents.Watch(bundle.KeepRecent(log, a.recent))
+	a.problems = mqtt.NewProblems(a.metrics, a.log)
+	a.health = &warn.Health{Log: a.log}
+	return a
 }
 
 // uplinkName returns the uplink's addresses for the log.
@@ -127,18 +129,3 @@ func (a *Agent) notifyManager(state string) {
 
 // ErrInUse is returned if another agent is using the data directory.
 var ErrInUse = errors.New("another gateway uses this data directory")
-
-// newInstanceID returns an ID for this data directory on this host. Cloned disks have the same store ID, so
-// the ID also covers the hardware and the directory's path.
-func (a *Agent) newInstanceID() string {
-	dir, _ := filepath.Abs(a.config.Gateway.Data) // "" without a working directory
-	return health.ShortID(fmt.Sprintf("%x %s %s", a.store.ID(), board.HardwareID("/"), dir))
-}
-
-// origin implements record.Origin. Cloned disks have the same store ID but different gateway names.
-func (a *Agent) origin() string {
-	if id := a.site.ID(); id != "" {
-		return id
-	}
-	return fmt.Sprintf("%x/%s", a.store.ID(), a.config.Gateway.Name)
-}

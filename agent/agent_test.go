@@ -208,6 +208,11 @@ func (a *Agent) openFor(t *testing.T) {
 
 func (a *Agent) Status() *api.Document { return a.reporter.Status() }
 
+func (a *Agent) stream(name string) metadata.StreamConfig {
+	c, _ := a.site.Stream(name)
+	return c
+}
+
 // append appends a record and waits until it is acknowledged.
 func (a *Agent) append(t *testing.T, p metadata.PartitionID, r batch.Record) {
 	t.Helper()
@@ -250,8 +255,8 @@ func TestAgentFeedsWatchdog(t *testing.T) {
 // awaitMQTT waits until devices can connect, and returns the addresses of the listeners.
 func (a *Agent) awaitMQTT(t testing.TB) string {
 	t.Helper()
-	await.True(t, func() bool { return a.mqtt.Load() != nil }, "devices to be able to connect")
-	return a.mqttAddresses()
+	await.True(t, func() bool { return a.servers.MQTT() != nil }, "devices to be able to connect")
+	return a.servers.MQTTAddresses()
 }
 
 // newUpstream returns a Kafka cluster with the topic mqtt, which runs until the end of the test.

@@ -111,10 +111,11 @@ func (a *Agent) awaitRestart(ctx context.Context, reasons *stopReasons) error {
 // host once that file exists; see cross/packaging/deb/gpio.conf.
 const poweroffEnv = "CISTERN_POWEROFF"
 
-// findPoweroff sets a.poweroff if the gateway is allowed to power off the host.
-func (a *Agent) findPoweroff() error {
-	if file := os.Getenv(poweroffEnv); file != "" {
-		a.poweroff = func(context.Context) error { return atomicfile.WriteBytes(file, nil) }
+// findPoweroff returns the value for Agent.poweroff.
+func findPoweroff() func(context.Context) error {
+	file := os.Getenv(poweroffEnv)
+	if file == "" {
+		return nil
 	}
-	return nil
+	return func(context.Context) error { return atomicfile.WriteBytes(file, nil) }
 }

@@ -17,7 +17,9 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/bridges"
+	"cistern/agent/check"
 	"cistern/agent/config"
+	"cistern/agent/streams"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/bridge/mqtt/packet"
@@ -399,6 +401,13 @@ func TestBridgeUsesUplink(t *testing.T) {
 	remote.expect("near=1")
 }
 
+// offlineRoutes leads to a partition that can't be read.
+type offlineRoutes struct{ *streams.Routes }
+
+func (offlineRoutes) Routable() []metadata.PartitionID {
+	return []metadata.PartitionID{{Stream: "offline"}}
+}
+
 // A new bridge that can't find the end of a log says why it does not connect.
 func TestBridgeReportsMissingPosition(t *testing.T) {
 	t.Parallel()
@@ -406,12 +415,11 @@ func TestBridgeReportsMissingPosition(t *testing.T) {
 	run(t, a)
 	a.awaitMQTT(t)
 	conf := newAgent(t, bridgeConfig(porttest.Reserve(t), "topics = ['#']")).config
-	offline := func() []metadata.PartitionID { return []metadata.PartitionID{{Stream: "offline"}} }
 	waiting, err := bridges.New(bridges.Config{File: &conf, Credentials: &a.credentials, Uplink: a.upstream, Site: a.site,
-		Table: a.tables.sessions, Logs: a.site.Logs, Partitions: offline, Router: a.router, Records: a.ingest, Logger: a.log})
+		Table: a.sessions, Logs: a.site.Logs, Routes: offlineRoutes{a.routes}, Records: a.ingest, Logger: a.log})
 	await.NoError(t, err)
 	var running sync.WaitGroup
-	running.Go(func() { waiting.Run(t.Context()) })
+	running.Go(func() { waiting.Run(t.Context(), a.servers.MQTT()) })
 	t.Cleanup(running.Wait)
 	await.True(t, func() bool {
 		out := waiting.Status()[0].Outbound
@@ -479,7 +487,7 @@ func TestBridgeIsAddedToBacklog(t *testing.T) {
 				a.site.UpdateBacklogPolicy(true) // rather than wait for watchInterval
 				if c.isKept {
 					await.True(t, func() bool {
-						effects, err := SideEffects(bridged) // sees only what would survive a crash
+						effects, err := check.SideEffects(bridged) // sees only what would survive a crash
 						return err == nil && len(effects) == 0
 					}, "the policy on disk")
 				}

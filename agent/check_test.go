@@ -9,12 +9,13 @@ import (
 	"strings"
 	"testing"
 
+	"cistern/agent/check"
 	"cistern/agent/config"
-	"cistern/bridge/auth/certs/certstest"
+	"cistern/agent/datadir"
 	"cistern/gossip/base/porttest"
 )
 
-// checkStart calls CheckStart with the given config and data directory.
+// checkStart calls check.Start with the given config and data directory.
 func checkStart(t *testing.T, data, toml string) (running bool, err error) {
 	t.Helper()
 	c, err := config.Parse("test", []byte(toml))
@@ -22,11 +23,11 @@ func checkStart(t *testing.T, data, toml string) (running bool, err error) {
 		t.Fatal(err)
 	}
 	c.Gateway.Data = data
-	running, errs := CheckStart(c)
+	running, errs := check.Start(c)
 	return running, errors.Join(errs...)
 }
 
-// TestCheckStart checks that CheckStart returns the errors that a start would. A running gateway's own
+// TestCheckStart checks that check.Start returns the errors that a start would. A running gateway's own
 // addresses do not count as conflicts.
 func TestCheckStart(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
@@ -38,7 +39,7 @@ func TestCheckStart(t *testing.T) {
 	a := newAgent(t, fmt.Sprintf(stream, 3))
 	stop := run(t, a)
 	a.awaitMQTT(t)
-	own := fmt.Sprintf("[[mqtt.listener]]\naddress = '%s'\n", a.mqtt.Load().Addrs()[0])
+	own := fmt.Sprintf("[[mqtt.listener]]\naddress = '%s'\n", a.servers.MQTT().Addrs()[0])
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -48,7 +49,7 @@ func TestCheckStart(t *testing.T) {
 	if running, err := checkStart(t, data, own+fmt.Sprintf(stream, 3)); err != nil || !running {
 		t.Errorf("configuration of the running gateway: got %v, running %v; want no error, true", err, running)
 	}
-	if _, err := checkStart(t, t.TempDir(), own); err == nil || !strings.Contains(err.Error(), "uses "+a.mqtt.Load().Addrs()[0].String()) {
+	if _, err := checkStart(t, t.TempDir(), own); err == nil || !strings.Contains(err.Error(), "uses "+a.servers.MQTT().Addrs()[0].String()) {
 		t.Errorf("address of another gateway: got %v, want an error that names it", err)
 	}
 	stop()
@@ -74,70 +75,6 @@ func TestCheckStart(t *testing.T) {
 	}
 }
 
-func TestCheckWarns(t *testing.T) {
-	users := filepath.Join(t.TempDir(), "users")
-	if err := os.WriteFile(users, []byte("press-7:secret\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	const source = "[[bridge]]\nname = 'b'\nurl = 'mqtts://h'\nclient_id = 'c'\ntopics = ['#']\n"
-	for toml, want := range map[string]string{
-		"":                                     "",
-		"mqtt.listener = []":                   "no records come in",
-		"mqtt.listener = []\n" + source:        "",
-		"mqtt.password_file = '" + users + "'": "press-7",
-	} {
-		c, err := config.Parse("test", []byte(toml))
-		if err != nil {
-			t.Fatal(err)
-		}
-		warnings, err := Check(c)
-		if err != nil || (len(warnings) > 0) != (want != "") || !strings.Contains(strings.Join(warnings, "\n"), want) {
-			t.Errorf("%s: got %q, %v; want %q", toml, warnings, err, want)
-		}
-	}
-}
-
-func TestCheckWarnsAboutVirtualIP(t *testing.T) {
-	cert, key := certstest.New(t, "plant").Issue("gateways") // for 127.0.0.1
-	for toml, want := range map[string]string{
-		"": "no MQTT listener is on all addresses",
-		fmt.Sprintf("[[mqtt.listener]]\naddress = ':8883'\ncert_file = %q\nkey_file = %q", cert, key): "lacks the virtual IP 203.0.113.10",
-	} {
-		c, err := config.Parse("test", fmt.Appendf(nil, "[site]\nkey_file = %q\nvirtual_ip = '203.0.113.10/24'\n%s", key, toml))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if warnings, _ := Check(c); !strings.Contains(strings.Join(warnings, "\n"), want) { // the error is about the site's key
-			t.Errorf("%s: got %q, want %q", toml, warnings, want)
-		}
-	}
-}
-
-// TestCheckReportsWrongRouteOnce checks that a bad route is reported once, although both devices and external
-// brokers use it.
-func TestCheckReportsWrongRouteOnce(t *testing.T) {
-	c, err := config.Parse("test", []byte("[[mqtt.route]]\nfilter = '#'\nstream = 'mqtt'\nkey = '{level}'"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err = Check(c); err == nil || strings.Count(err.Error(), "{level} is unknown") != 1 {
-		t.Errorf("got %v, want one error for {level}", err)
-	}
-}
-
-func TestCheckReadable(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "password")
-	if err := os.WriteFile(file, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := checkReadable(os.Getuid(), []string{file}); len(err) > 0 {
-		t.Errorf("own file: got %v, want no error", err)
-	}
-	if err := checkReadable(12345, []string{file}); len(err) != 1 || !strings.HasSuffix(err[0].Error(), "chown -h 12345 "+file) {
-		t.Errorf("file of another user: got %v, want a chown command", err)
-	}
-}
-
 func TestRunWithoutListener(t *testing.T) {
 	a := newAgent(t, "")
 	a.config.MQTT.Listeners = nil
@@ -148,20 +85,6 @@ func TestRunWithoutListener(t *testing.T) {
 	}
 }
 
-// TestExposedFileHint checks that the hint suggests chmod if the gateway's user owns the file. Otherwise
-// chmod would lock the gateway out, so the hint suggests a copy.
-func TestExposedFileHint(t *testing.T) {
-	users := filepath.Join(t.TempDir(), "users")
-	if err := os.WriteFile(users, nil, 0o644); err != nil {
-		t.Fatal(err)
-	}
-	for uid, hint := range map[int]string{os.Getuid(): "chmod 600 " + users, os.Getuid() + 1: "give the gateway a copy"} {
-		if got := exposed(users, "try", uid); !strings.Contains(got, hint) {
-			t.Errorf("gateway as user %d: got %q, want %q", uid, got, hint)
-		}
-	}
-}
-
 // A new gateway is refused on a small disk, by check and by run. One that may have a backlog is not.
 func TestSmallDisk(t *testing.T) {
 	const quiet = "mqtt.listener = []\n"
@@ -169,8 +92,8 @@ func TestSmallDisk(t *testing.T) {
 	stop := run(t, used)
 	used.awaitMQTT(t)
 	stop()
-	defer func(f func(string) (int64, error)) { freeBytes = f }(freeBytes)
-	freeBytes = func(string) (int64, error) { return 16 << 20, nil }
+	defer func(f func(string) (int64, error)) { datadir.FreeBytes = f }(datadir.FreeBytes)
+	datadir.FreeBytes = func(string) (int64, error) { return 16 << 20, nil }
 
 	c := used.config
 	if _, err := checkStart(t, c.Gateway.Data, quiet); err != nil {

@@ -69,7 +69,7 @@ func (c *clockGateway) startAgent() {
 // the times before the first and after the last.
 func (c *clockGateway) publish(first, n int) (from, to time.Time) {
 	c.t.Helper()
-	client := connect(c.t, c.agent.mqtt.Load().Addrs()[0].String(), "press")
+	client := connect(c.t, c.agent.servers.MQTT().Addrs()[0].String(), "press")
 	defer client.Disconnect(0)
 	from = time.Now()
 	for i := range n {
@@ -149,11 +149,11 @@ func TestSiteHasBootTimes(t *testing.T) {
 	}
 	gateways[0].publish(0, 3)
 	gateways[0].synced.Store(true)
-	await.True(t, func() bool { _, ok := gateways[1].agent.bootTimes.BootAt(bootName(0)); return ok }, "the other gateway to have the time of the boot")
-	if at, _ := gateways[1].agent.bootTimes.BootAt(bootName(0)); at != gateways[0].bootedAt() {
+	await.True(t, func() bool { _, ok := gateways[1].agent.time.BootAt(bootName(0)); return ok }, "the other gateway to have the time of the boot")
+	if at, _ := gateways[1].agent.time.BootAt(bootName(0)); at != gateways[0].bootedAt() {
 		t.Errorf("time of the boot at the other gateway: got %d, want %d", at, gateways[0].bootedAt())
 	}
-	if _, ok := gateways[1].agent.site.BootAt(bootName(1)); ok {
+	if _, ok := gateways[1].agent.site.Replicated.BootAt(bootName(1)); ok {
 		t.Error("a boot without marked records was reported to the site")
 	}
 }

@@ -146,7 +146,9 @@ bootstrap_expect = 3
 	if first.hasWarning(api.TimestampsReplaced) {
 		t.Error("got a warning, although all timestamps were corrected")
 	}
-	await.True(t, func() bool { return first.site.RemoveMember(t.Context(), api.MemberRequest{Name: "g2"}) == nil }, "g2 to be removed")
+	await.True(t, func() bool {
+		return first.site.RemoveMember(t.Context(), api.MemberRequest{Name: "g2"}) == nil
+	}, "g2 to be removed")
 	first.removeG1(t)
 }
 
@@ -160,7 +162,7 @@ func TestRecordsExpireWithoutPower(t *testing.T) {
 	a.clock = clock.New(clock.Source{Now: time.Now, Synced: func() bool { return true }, Uptime: func() time.Duration { return time.Since(booted) }, Boot: bootName(1)})
 	stop := run(t, a)
 	a.awaitMQTT(t)
-	client := connect(t, a.mqtt.Load().Addrs()[0].String(), "press")
+	client := connect(t, a.servers.MQTT().Addrs()[0].String(), "press")
 	token := client.Publish("plant/press", 1, true, "expired")
 	token.Wait()
 	await.NoError(t, token.Error())
@@ -172,7 +174,7 @@ func TestRecordsExpireWithoutPower(t *testing.T) {
 	g.publish(0, 5)
 	upstream.arrived(5, 0)
 	await.True(t, func() bool { return g.agent.hasWarning(api.RecordsLost) }, "the drop to be reported")
-	if m, err := (committedRetained{g.agent}).Get("plant/press"); m == nil {
+	if m, err := g.agent.retained.Get("plant/press"); m == nil {
 		t.Errorf("the retained message is gone (%v)", err)
 	}
 }

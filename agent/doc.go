@@ -1,18 +1,20 @@
-// Package agent runs one gateway in one process. It opens the components that the config enables, wires them
-// together, serves devices and operators, and shuts them down in order. The code calls these components
-// parts. Start reading at run.go; the wiring is in open.go.
+// Package agent opens, runs and stops one gateway. Its components, which the code calls parts, are in other packages.
+// Start reading at Agent.run in run.go.
 //
-// Four parts are separate packages: site (membership and ownership of the logs), uplink (the upstream
-// connection and the dead-letter queue), health (status and warnings) and rollout (site config changes).
-// They depend only on the functions and small interfaces passed to them. None of them imports this
-// package or any of the other three.
+// open.go builds the parts in dependency order, and gives each only finished parts:
+//
+//	journal ▶ site ▶ streams ▶ access ▶ uplink ▶ bridges ▶ rollout ▶ downlink ▶ servers ▶ health
+//
+// The few dependencies in the other direction are subscriptions in Agent.connect, or arguments of a part's Run.
 //
 // The parts start and stop in this order (see package part for the complete shutdown order):
 //
 //	start   journal ▶ site ▶ tables ▶ drain ▶ reports ▶ status ▶ Kafka and MQTT servers ▶ bridges
 //	stop    bridges ▶ servers ▶ last commit ▶ drain ▶ leaderships ▶ tables ▶ replicas ▶ journal ▶ quorum
 //
-// This ensures that no part calls one that has already stopped. The MQTT server stops accepting messages and
+// If a part exits by itself, the agent stops all the others and returns that part's error.
+//
+// The order ensures that no part calls one that has already stopped. The MQTT server stops accepting messages and
 // waits for the journal to commit those in flight. The drain waits for outstanding responses from the
 // upstream and saves its cursors in the journal.
 //
@@ -27,9 +29,4 @@
 // meantime, the packaged service can power off the host.
 //
 // Failures of the board itself only raise warnings.
-//
-// # Goroutines
-//
-// The supervisor runs each part in its own goroutine until the part's context is canceled. If a part exits
-// before that, the agent stops all the others and returns that part's error.
 package agent

@@ -377,7 +377,7 @@ func TestCommandsThatAreRejected(t *testing.T) {
 
 	// No client on site can write to the Kafka receipt topics, whether this site's or another's.
 	for _, stream := range []string{receiptsTopic, receiptsTopic + "-9"} {
-		if err := a.createStream(t.Context(), metadata.DefaultStreamConfig(stream), "", netip.Addr{}); !errors.Is(err, metadata.ErrNotAllowed) {
+		if err := a.servers.CreateStream(t.Context(), metadata.DefaultStreamConfig(stream), "", netip.Addr{}); !errors.Is(err, metadata.ErrNotAllowed) {
 			t.Errorf("a Kafka client creates the stream %s: got %v, want ErrNotAllowed", stream, err)
 		}
 	}
@@ -779,15 +779,15 @@ func TestDeliveredCommandIsNotRedelivered(t *testing.T) {
 	s := newSender(t, 1)
 	a, stop := s.start("")
 	p := newTestDevice(t, a, "press", "a/set")
-	before := a.tables.sessions.Newest("press")
+	before := a.sessions.Newest("press")
 	p.publishLocal("a/set", "start", false)
 	s.send(newCommand("a/set", "stop"))
 	p.expect("start", "stop")
 	s.expect("stop", "delivered")
 	p.disconnect()
-	await.True(t, func() bool { return !slices.Equal(a.tables.sessions.Newest("press"), before) }, "the session to be saved")
-	await.NoError(t, a.tables.sessions.Delete(t.Context(), "press"))
-	await.NoError(t, a.tables.sessions.Put(t.Context(), "press", before))
+	await.True(t, func() bool { return !slices.Equal(a.sessions.Newest("press"), before) }, "the session to be saved")
+	await.NoError(t, a.sessions.Delete(t.Context(), "press"))
+	await.NoError(t, a.sessions.Put(t.Context(), "press", before))
 	stop()
 
 	a, _ = runWithClock(t, a.config, synced())
@@ -892,11 +892,9 @@ func TestFloodKeepsPendingCommands(t *testing.T) {
 
 // hasSuccessor reports whether an entry of the downlink's table names a local message.
 func hasSuccessor(a *Agent) bool {
-	for _, t := range a.tables.all {
-		for _, value := range t.Range("c/") {
-			if strings.Contains(string(value), "\xa2su") {
-				return true
-			}
+	for _, value := range a.tables.Get(downlink.TableName).Range("c/") {
+		if strings.Contains(string(value), "\xa2su") {
+			return true
 		}
 	}
 	return false

@@ -85,7 +85,7 @@ func TestKafkaTopicsOfSiteAreSpread(t *testing.T) {
 		if _, err := client.CreateTopic(await.Context(t), partitions, -1, nil, name); err != nil {
 			t.Fatal(err)
 		}
-		await.True(t, func() bool { return a.partitions(name) > 0 }, "the stream to be known")
+		await.True(t, func() bool { return a.stream(name).Partitions > 0 }, "the stream to be known")
 		if got, want := a.stream(name).FirstTarget, metadata.FirstTarget("plant-7", partitions); got != want || got == 0 {
 			t.Errorf("%s: first target %d, want %d", name, got, want)
 		}

@@ -27,7 +27,7 @@ func TestKafkaSameView(t *testing.T) {
 	run(t, a)
 	ctx := await.Context(t)
 	producer := clientFor(t, a, kgo.DefaultProduceTopic("mqtt"))
-	device := connect(t, a.mqttAddresses(), "device")
+	device := connect(t, a.servers.MQTTAddresses(), "device")
 	defer device.Disconnect(0)
 	for i := range rounds {
 		key := fmt.Sprintf("plant/line%d", i%7)

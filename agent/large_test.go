@@ -83,7 +83,7 @@ func TestLargeMessagesOnSite(t *testing.T) {
 		}
 	}
 	const hint = "g1 has segments of 2.0M: its [storage] needs max_bytes of 48MiB"
-	if err := g.site.Gossip.UpdateMeta(func(m *gossip.Meta) { m.SegmentBytes = 2 << 20 }); err != nil {
+	if err := g.site.Replicated.Gossip.UpdateMeta(func(m *gossip.Meta) { m.SegmentBytes = 2 << 20 }); err != nil {
 		t.Fatal(err)
 	}
 	await.True(t, func() bool { return strings.Contains(fmt.Sprint(g.g0.site.CheckLarge(len(picture))), hint) }, "g0 to say: %s", hint)

@@ -53,7 +53,7 @@ func TestLostRecordWarning(t *testing.T) {
 	if d := a.Status(); !slices.ContainsFunc(d.Health, lost) {
 		t.Errorf("after a restart: got warnings %+v, want %s", d.Health, api.RecordsLost)
 	}
-	if r, err := a.dismiss(t.Context(), api.DismissRequest{}); err != nil || !slices.ContainsFunc(r.Warnings, lost) {
+	if r, err := a.reporter.Dismiss(t.Context(), api.DismissRequest{}); err != nil || !slices.ContainsFunc(r.Warnings, lost) {
 		t.Errorf("dismiss: got %+v, %v, want %s", r, err, api.RecordsLost)
 	}
 	stop()
@@ -196,7 +196,7 @@ func TestIncidentSurvivesRestart(t *testing.T) {
 	if d := a.Status(); !hasWarning(d, api.RecordsMaybeLost) || !strings.HasSuffix(d.Summary.Text, "Messages may be lost.") {
 		t.Errorf("after a restart: got %q with %+v, want %s", d.Summary.Text, d.Health, api.RecordsMaybeLost)
 	}
-	if _, err := a.dismiss(t.Context(), api.DismissRequest{}); err != nil {
+	if _, err := a.reporter.Dismiss(t.Context(), api.DismissRequest{}); err != nil {
 		t.Fatal(err)
 	}
 	restart(stop)

@@ -8,231 +8,337 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
+	"cistern/agent/access"
 	"cistern/agent/admin"
+	"cistern/agent/admin/audit"
 	"cistern/agent/admin/backup"
-	"cistern/agent/admin/basicauth"
+	"cistern/agent/admin/bundle"
 	"cistern/agent/admin/tail"
 	"cistern/agent/admin/topics"
-	"cistern/agent/admin/webui"
 	"cistern/agent/api"
 	"cistern/agent/bridges"
+	"cistern/agent/check"
 	"cistern/agent/config"
+	"cistern/agent/datadir"
 	"cistern/agent/health"
-	"cistern/agent/health/warn"
+	"cistern/agent/host/clock"
 	"cistern/agent/host/process"
 	"cistern/agent/rollout"
+	"cistern/agent/servers"
 	"cistern/agent/site"
+	"cistern/agent/streams"
 	"cistern/agent/uplink"
-	"cistern/bridge/auth/users"
+	"cistern/bridge/downlink"
 	"cistern/firmware/board"
 	"cistern/gossip/base/fault"
 	"cistern/gossip/base/quota"
-	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/ingest"
-	"cistern/segstore/vfs"
+	"cistern/segstore/table"
 )
 
-func (a *Agent) storeConfig() segstore.Config {
-	c := &a.config.Storage
-	return segstore.Config{Dir: a.config.Gateway.Data, MaxBytes: c.MaxBytes, SegmentBytes: a.config.Internal.SegmentBytes, Logger: a.log, Version: a.version, FS: vfs.OS}
+// open creates all parts in dependency order, so that each is given only finished parts. Only the journal's committers
+// are started here.
+func (a *Agent) open() error {
+	for _, step := range []func() error{
+		a.openStore,
+		a.openSite,
+		a.openStreams,
+		a.openAccess,
+		a.openUpstream,
+		a.openBridges,
+		a.openRollouts,
+		a.openDownlink,
+		a.openServers,
+		a.openReporter,
+	} {
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	a.connect()
+	a.handleRequests()
+	return nil
 }
 
-func (a *Agent) openStore() error {
+// connect closes the cycles, in which a part needs one that depends on it. A part that needs a later one only for its own
+// goroutines is given that when it is started.
+func (a *Agent) connect() {
+	a.time.Follow(a.upstream, a.reporter.Reports)
+	a.store.UseTime(a.time.TrustedTime)
+	a.site.OnChange(a.upstream.Cursors.UpdateReleased)
+	a.site.OnChange(a.servers.ReconnectDevices)
+	a.siteConfig.Watch(a.reporter)
+}
+
+func (a *Agent) storeConfig() segstore.Config {
+	c := datadir.StoreConfig(&a.config, a.log)
+	c.Version = a.version
+	return c
+}
+
+// openStore opens the data directory.
+func (a *Agent) openStore() (err error) {
+	g := &a.config.Gateway
 	c := a.storeConfig()
-	c.Clock = segstore.Clock{Boot: a.clock.Boot, Trusted: a.trustedTime}
+	c.Clock.Boot = a.clock.Boot
 	store, err := segstore.Open(c)
 	if errors.Is(err, segstore.ErrInUse) {
-		return fmt.Errorf("%s: %w", a.config.Gateway.Data, ErrInUse)
+		return fmt.Errorf("%s: %w", g.Data, ErrInUse)
 	}
 	if err != nil {
 		return err
 	}
-	// The quota keeps an eighth of the space in reserve. An eighth of max_bytes could be more than the whole disk.
-	a.store, a.diskQuota = store, quota.NewDisk(store.UsableBytes(), a.mqtt.reportShortage)
-	a.instanceID, a.dataDisk = a.newInstanceID(), board.DiskFor(a.config.Gateway.Data)
 	o := store.Opened()
 	a.log.Info("journal open", "segments", o.Segments, "scanned", o.Scanned, "damaged", o.Damaged, "clean", o.Clean,
 		"took", o.Took.String(), "max_bytes", store.Stats().MaxBytes)
+	a.store = store
+	// The quota keeps an eighth of the space in reserve. An eighth of max_bytes could be more than the whole disk.
+	a.diskQuota = quota.NewDisk(store.UsableBytes(), a.problems.ReportShortage)
+	a.audit = audit.Open(audit.Config{Data: g.Data, Site: g.Site, Gateway: g.Name, Clock: a.clock.Check, Logger: a.log})
+	a.instanceID = datadir.InstanceID(g.Data, store)
+	a.dataDisk = board.DiskFor(g.Data)
 	return nil
 }
 
-// dataDir returns package site's view of the data directory. The journal must be open.
-func (a *Agent) dataDir() *site.Dir {
-	return &site.Dir{Config: &a.config, Store: a.store, Logger: a.log,
-		SaveTables: func() error {
-			bridges.ReportOrphaned(a.config.Bridges, a.store, a.log)
-			return errors.Join(a.saveRetained(), users.CarryOver(a.store, a.config.Gateway.Data))
-		},
-		SaveCursors: func(before, image *metadata.Image) error {
-			return uplink.SaveCursors(a.store, a.config.Gateway.Name, before, image)
-		}}
-}
-
+// openSite opens the metadata, the replicas and the forwarder.
 func (a *Agent) openSite() (err error) {
-	a.site, err = site.Open(site.Config{Dir: *a.dataDir(), Version: a.version, Started: a.started, ProposeTimeout: proposeTimeout,
-		OnChange: func(before, image *metadata.Image) {
-			a.upstream.Cursors.UpdateReleased(before, image)
-			a.checkKafkaListener(before, image)
-		},
-		OnEvacuated: a.disconnectDevices, IsDiskLow: a.diskQuota.IsLow,
-		RejectsForSpace: func() bool { return a.diskQuota.IsLow() && a.diskQuota.IsFull() },
-		ListenerFault:   a.listenerFault,
-		HasSiteConfig:   a.siteConfigDir != nil && a.siteConfigDir.State().Current.HasOptions(),
-		MayRollBack:     a.siteConfigDir != nil && a.siteConfigDir.State().Candidate != nil,
-		RefusesClients:  a.refusesClients.Load,
-		Drain: func() site.DrainState {
-			return site.DrainState{Uplink: a.upstream.UplinkState(), Stopped: a.reporter.IsDrainStopped(), DeadLettered: a.upstream.DeadLettered()}
-		},
-		Revision:      func() int64 { return a.siteConfig.Revision() },
-		OnJoined:      a.auditJoin,
-		OnInvited:     a.auditInvited,
-		UnsignedUsers: func() (old, ignored []string) { return a.userStore.Unsigned() },
-		Changing:      func() bool { return a.siteConfig.IsChanging() },
+	a.site, err = site.Open(site.Config{
+		Dir:            *datadir.ForSite(&a.config, a.store, a.log),
+		Version:        a.version,
+		Started:        a.started,
+		ProposeTimeout: proposeTimeout,
+		SiteConfig:     a.siteConfigDir,
+		DiskQuota:      a.diskQuota,
+		Health:         a.health,
+		Audit:          a.audit,
 	})
-	return err
+	if err != nil {
+		return err
+	}
+	a.inContainer = datadir.PrepareContainer(&a.config, a.site, a.log)
+	var peers clock.Site
+	if a.site.Replicated != nil {
+		peers = a.site.Replicated
+	}
+	a.time = clock.NewTimekeeper(a.clock, a.store.State(), peers, a.log)
+	return nil
 }
 
-// hasPeers reports whether the gateway's site is open and may contain other gateways. Records follow the same
-// path either way.
-func (a *Agent) hasPeers() bool { return a.site != nil && !a.site.IsStandalone() }
-
-func (a *Agent) openIngest() error {
-	daily, _ := chooseWriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)
+// openStreams opens the write path, from the routes through the batches to the site's forwarder, and what is stored
+// through it.
+func (a *Agent) openStreams() error {
+	daily, _ := datadir.WriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)
 	a.budget = ingest.NewBudget(a.store, daily)
 	c := ingest.Config{Store: a.store, Budget: a.budget, CheckLarge: a.site.CheckLarge, Logger: a.log}
 	c.MaxPendingBytes = min(process.DeviceMemory()/8, ingest.DefaultPendingBytes)
 	a.localIngest = ingest.New(c)
 	c.Journal = a.site.Forward
-	a.ingest, a.rejected = ingest.New(c), &rejectedLog{store: a.store, records: a.localIngest}
-	return nil
+	a.ingest = ingest.New(c)
+	a.tables = &streams.Tables{Store: a.store, Site: a.site, Records: a.ingest, Logger: a.log}
+	a.sessions = a.tables.Open(streams.SessionsTable(a.store))
+	a.routes = streams.NewRoutes(&a.config, a.site, a.clock)
+	a.retained = streams.OpenRetained(&a.config, a.tables, a.routes, a.problems, a.metrics)
+	return check.SaveRoutes(&a.config, a.store)
+}
+
+func (a *Agent) openAccess() (err error) {
+	a.auditedFiles = a.audit.WatchFiles(audit.FilesOf(&a.config))
+	a.access, err = access.Open(&a.config, a.site, a.tables, a.audit, a.log)
+	return err
+}
+
+// openUpstream opens the drain.
+func (a *Agent) openUpstream() (err error) {
+	a.upstream, err = uplink.Open(uplink.Config{
+		File:        &a.config,
+		InstanceID:  a.instanceID,
+		Credentials: &a.credentials,
+		Logger:      a.log,
+		Store:       a.store,
+		Journal:     a.storeConfig(),
+		Site:        a.site,
+		Replicas:    a.site.Replicas,
+		Quorum:      a.site.Quorum,
+		Retained:    a.retained,
+		Time:        a.time,
+		Now:         a.today,
+	})
+	return err
+}
+
+func (a *Agent) openBridges() (err error) {
+	a.bridges, err = bridges.New(bridges.Config{
+		File:        &a.config,
+		Credentials: &a.credentials,
+		Uplink:      a.upstream,
+		Site:        a.site,
+		Retained:    a.retained,
+		Table:       a.tables.Open(bridges.TableConfig(a.store)),
+		Logs:        a.site.Logs,
+		Routes:      a.routes,
+		Records:     a.ingest,
+		Logger:      a.log,
+	})
+	return err
 }
 
 func (a *Agent) openRollouts() error {
-	if a.siteConfigDir == nil {
-		return nil
-	}
-	g := rollout.Gateway{Config: &a.config, StoreFailed: func() bool { return a.store.Stats().Failed }, Stream: a.stream, Listening: func() bool { return a.mqtt.Load() != nil }, Logger: a.log,
-		Now: a.reliableTime, Documents: a.documents, Audit: a.audit.Add}
-	g.RecentTopics = func(ctx context.Context) map[string]string { return a.tailSource().RecentTopics(ctx) }
-	g.CheckNewTopics = func(ctx context.Context, next *config.Config) error { return a.upstream.CheckNewTopics(ctx, next) }
-	g.SideEffects = func(next *config.Config) []string {
-		return sideEffects(a.store, a.site.Streams(), a.tables.sessions, next)
-	}
-	if a.hasPeers() {
-		g.Site = a.site
-	}
-	a.siteConfig = rollout.OpenSiteConfig(g, a.siteConfigDir, a.openTable)
+	a.siteConfig = rollout.OpenSiteConfig(rollout.Gateway{
+		Config:  &a.config,
+		Store:   a.store,
+		Site:    a.site,
+		Preview: check.Preview{Source: a.tailSource(), Upstream: a.upstream, Site: a.site, Sessions: a.sessions},
+		Time:    a.time,
+		Audit:   a.audit,
+		Logger:  a.log,
+	}, a.siteConfigDir, a.tables.Open)
 	return nil
 }
 
 func (a *Agent) tailSource() *tail.Source {
-	return &tail.Source{Store: a.store, Image: a.siteImage, Log: a.findLog, DLQ: a.upstream.TailDLQ}
+	return &tail.Source{Store: a.store, Image: a.site.SharedImage, Log: a.site.OpenLog, DLQ: a.upstream.TailDLQ}
 }
 
-// newUpstream returns this gateway's upstream without opening it.
-func (a *Agent) newUpstream() *uplink.Upstream {
-	c := uplink.Config{File: &a.config, Store: a.store, Journal: a.storeConfig(), Stream: a.stream, BootAt: a.bootTimes.BootAt, ExpectsTime: a.expectsTime,
-		Origin: a.origin, IsRetained: committedRetained{a}.IsCurrent, InstanceID: a.instanceID, Credentials: &a.credentials, Now: a.today, Standalone: !a.hasPeers(), Logger: a.log}
-	if s := a.site; s != nil {
-		c.Site, c.Replicas, c.Quorum = s, s.Replicas, s.Quorum
+// Pending commands may pin up to 1/pinDivisor of the store, capped at maxPinBytes.
+const (
+	pinDivisor  = 16
+	maxPinBytes = 64 << 20
+)
+
+// openDownlink sets up delivery of commands from the upstream. Without a [downlink] section the gateway reads
+// no commands itself, but still delivers those that other gateways have read.
+func (a *Agent) openDownlink() error {
+	source, err := a.upstream.CommandSource()
+	if err != nil {
+		return err
 	}
-	return uplink.New(c)
+	c := downlink.Config{
+		Site:          a.config.Gateway.Site,
+		Allows:        a.config.Downlink.Allows,
+		Source:        source,
+		Shared:        a.config.Downlink.IsShared(),
+		MayRead:       a.upstream.MayReadCommands,
+		Store:         a.store,
+		Logs:          a.site.OpenLog,
+		Partitions:    a.routes.PartitionsOf,
+		Leader:        a.site.Replicas,
+		Records:       a.ingest,
+		Table:         a.tables.Open(table.Config{Name: downlink.TableName, MaxBytes: downlink.TableBytes}),
+		PinBytes:      min(a.store.Stats().MaxBytes/pinDivisor, maxPinBytes),
+		Now:           a.time.TimeAndSource,
+		RequestTime:   a.time.RequestTime,
+		ClockMark:     a.clock.Mark,
+		HandleRequest: a.siteConfig.Respond,
+		Logger:        a.log,
+	}
+	if !a.site.IsStandalone() {
+		c.Gateway = a.config.Gateway.Name
+	}
+	a.downlink = downlink.New(c)
+	return nil
 }
 
-func (a *Agent) openUpstream() error {
-	a.upstream = a.newUpstream()
-	return a.upstream.Open()
-}
-
-func (a *Agent) openBridges() (err error) {
-	a.bridges, err = bridges.New(bridges.Config{File: &a.config, Credentials: &a.credentials, Uplink: a.upstream, Site: a.site, Retained: committedRetained{a},
-		Table: a.openTable(bridges.TableConfig(a.store)), Logs: a.site.Logs, Partitions: a.routablePartitions, Router: a.router, Records: a.ingest,
-		Unstored: a.mqtt.publishUnstored, Origin: a.origin, Logger: a.log})
+// openServers creates the servers for devices and for operators. They don't listen yet.
+func (a *Agent) openServers() (err error) {
+	a.servers = servers.New(&a.config, a.version, servers.Parts{
+		Store:     a.store,
+		DiskQuota: a.diskQuota,
+		Site:      a.site,
+		Time:      a.time,
+		Records:   a.ingest,
+		Rejected:  streams.NewRejected(a.store, a.localIngest),
+		Tables:    a.tables,
+		Sessions:  a.sessions,
+		Routes:    a.routes,
+		Retained:  a.retained,
+		Access:    a.access,
+		Upstream:  a.upstream,
+		Bridges:   a.bridges,
+		Downlink:  a.downlink,
+		Audit:     a.audit,
+		Problems:  a.problems,
+		Roster:    a.roster,
+		Metrics:   a.metrics,
+		Logger:    a.log,
+	})
+	a.status, err = admin.NewServer(&a.config)
 	return err
 }
 
 func (a *Agent) openReporter() error {
 	c := health.Config{
-		File: &a.config, Version: a.version, InstanceID: a.instanceID, Started: a.started, Health: a.health, Metrics: a.metrics, Logger: a.log,
-		Clock: a.clock, Board: a.board, DataDisk: a.dataDisk, Store: a.store, Records: a.localIngest, DiskQuota: a.diskQuota, Budget: a.budget,
-		DescribeUplink: a.upstream.Describe, FlushUplink: a.upstream.Flush, Poster: a.upstream.Poster(),
-		Credentials: &a.credentials, Facts: a.facts, Kafka: a.kafka.Server, SiteConfig: a.siteConfig.Describe,
-		Downlink: a.downlink.Status, Incidents: a.incidents, OpenError: a.site.ReplicaError, AuditError: a.audit.Problem,
-		Servers: func() *health.Servers {
-			server := a.mqtt.Load()
-			if server == nil {
-				return nil
-			}
-			return &health.Servers{MQTT: server, WebAuth: a.status.Auth, WebUI: a.status.URL(), Bridges: a.bridges.Status, RejectedStored: a.rejected.count()}
-		},
+		File:       &a.config,
+		Version:    a.version,
+		InstanceID: a.instanceID,
+		Started:    a.started,
+		Health:     a.health,
+		Incidents:  a.incidents,
+		Metrics:    a.metrics,
+		Logger:     a.log,
+
+		Clock:       a.clock,
+		Board:       a.board,
+		DataDisk:    a.dataDisk,
+		InMemory:    a.inMemory,
+		InContainer: a.inContainer,
+		Packaged:    os.Getenv(config.PackageRootEnv) != "",
+
+		Store:     a.store,
+		Records:   a.localIngest,
+		DiskQuota: a.diskQuota,
+		Budget:    a.budget,
+
+		Site:        a.site,
+		Uplink:      a.upstream,
+		Poster:      a.upstream.Poster(),
+		Rollouts:    a.siteConfig,
+		Servers:     a.servers,
+		Roster:      a.roster,
+		Users:       a.access.Users,
+		Credentials: &a.credentials,
+		Downlink:    a.downlink,
+		Audit:       a.audit,
+		Admin:       a.status,
 	}
-	c.WriteBudget, c.WriteBudgetReason = chooseWriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)
-	if a.hasPeers() {
-		c.Site = a.site
-	}
-	c.Packaged = os.Getenv(config.PackageRootEnv) != ""
+	c.WriteBudget, c.WriteBudgetReason = datadir.WriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)
 	a.reporter = health.New(c)
 	return nil
 }
 
-// facts implements health.Config.Facts.
-func (a *Agent) facts() *warn.Facts {
-	f := &warn.Facts{InMemory: a.inMemory, InContainer: a.inContainer, AwaitsSite: a.awaitsSite.Load(), Refusal: a.siteConfig.Refusal(),
-		ConfigFaults: health.ConfigFaults(&a.config), SmallPackets: a.upstream.DropsLargePackets(), RetainedError: a.retained.Problem(),
-		RetainedInMemory: a.retained.IsInMemoryOnly()}
-	f.WebUIError, _ = a.webUIError.Load().(string)
-	if a.mqtt.Load() != nil {
-		f.OpenListeners, f.SessionError = a.openListeners(), a.sessions.Problem()
-	}
-	return f
-}
+// handleRequests registers each admin request with the part that handles it.
+func (a *Agent) handleRequests() {
+	s := a.status
+	s.Log = a.log
+	s.Audit = a.audit
+	s.Gateway = a.otherGateway
+	s.Sets = []*metrics.Set{a.metrics}
+	s.Bundle = bundle.GatewayParts(&a.config, a.version, a.recent)
+	s.Web = a.access.Web(a.servers.AdmitsClients)
 
-// newStatusServer returns a status server with only its addresses and authentication configured.
-func newStatusServer(c *config.Config) (s *admin.Server, err error) {
-	s = &admin.Server{HTTP: c.Status.HTTP, Hosts: c.Status.Hosts}
-	if s.Socket, err = c.SocketPath(); err == nil && c.Status.Files.CertFile != "" {
-		s.Auth, err = basicauth.Open(c.Status.Files)
-	}
-	return s, err
-}
-
-// openStatus creates the admin server and registers each admin request with the part that handles it.
-func (a *Agent) openStatus() error {
-	s, err := newStatusServer(&a.config)
-	if err != nil {
-		return err
-	}
-	reports := a.reporter.Reports
-	s.Gateway, s.Sets, s.Bundle, s.Log = a.otherGateway, []*metrics.Set{a.metrics}, a.bundleParts(), a.log
-	s.ReportEvery, s.Audit = reports.Interval(), a.audit
 	records := a.tailSource()
 	records.Throttle = tail.NewThrottle(a.store.IsCommitting)
-	s.Web, s.WebUI, s.WebUIWithoutDevices = a.webAccess(), webui.Handler(reports), webui.Handler(reports.WithoutDevices())
-	s.Topics = topics.New(topics.Config{Stored: records.Stored, Waiting: a.waiting, Retained: a.retained, Throttle: records.Throttle,
-		MaxBytes: min(process.DeviceMemory(), topics.DefaultMaxBytes)})
+	s.Topics = topics.New(topics.Config{
+		Stored:   records.Stored,
+		Waiting:  a.upstream.Waiting,
+		Retained: a.retained.Index,
+		Throttle: records.Throttle,
+		MaxBytes: min(process.DeviceMemory(), topics.DefaultMaxBytes),
+	})
 	s.Gatherer = struct {
 		*health.Reporter
 		*tail.Source
 	}{a.reporter, records}
 
-	api.ForgetDevice.Handle(s, a.forgetDevice)
-	api.GetClock.Handle(s, a.readClock)
-	api.GetRoster.Handle(s, a.reporter.RosterSnapshot)
-	a.handleUsers(s)
-	api.Dismiss.Handle(s, a.dismiss)
-	api.DismissLocal.Handle(s, a.dismissLocal)
+	a.site.HandleRequests(s)
+	a.access.HandleRequests(s)
 	a.upstream.HandleRequests(s)
-	if a.hasPeers() {
-		a.site.HandleRequests(s)
-	}
-	if a.siteConfig != nil {
-		a.siteConfig.HandleRequests(s)
-		api.GetBackup.Handle(s, a.backup)
-		api.PrepareRestore.Handle(s, a.backup)
-	}
-	a.status = s
-	return nil
+	a.siteConfig.HandleRequests(s)
+	a.reporter.HandleRequests(s)
+	api.GetClock.Handle(s, a.time.Read)
+	api.ForgetDevice.Handle(s, a.servers.ForgetDevice)
+	api.GetBackup.Handle(s, a.backup)
+	api.PrepareRestore.Handle(s, a.backup)
 }
 
 // otherGateway returns a client for another gateway in the site, or nil if name is this gateway.
@@ -248,5 +354,5 @@ func (a *Agent) backup(context.Context, struct{}) (*api.Backup, error) {
 	if pending := a.siteConfigDir.State().Candidate; pending != nil {
 		return nil, fault.Unavailable.Errorf("revision %d of the site config is being rolled out: try again when it is committed or rolled back", pending.Revision)
 	}
-	return backup.New(&a.config.Gateway, a.siteConfigDir.Layers(), a.userStore.List(true))
+	return backup.New(&a.config.Gateway, a.siteConfigDir.Layers(), a.access.Users.List(true))
 }

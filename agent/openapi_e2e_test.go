@@ -77,7 +77,7 @@ func exerciseRecords(t *testing.T, c *contract) {
 	g.startUpstream()
 	a, _ := g.start()
 	client, ctx := c.client(t, "unix", a.status.Socket), await.Context(t)
-	device := connect(t, a.mqtt.Load().Addrs()[0].String(), "press")
+	device := connect(t, a.servers.MQTT().Addrs()[0].String(), "press")
 	defer device.Disconnect(0)
 	g.publish(a, 1)
 	await.True(t, func() bool { return a.Status().BacklogTotal().Records == 0 }, "the record to be drained")

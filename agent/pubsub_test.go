@@ -14,6 +14,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/streams"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
@@ -80,7 +81,7 @@ func TestExactSubscriberGetsRecordsOfKafkaClients(t *testing.T) {
 	producer := clientFor(t, gateways[0], kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	for i, g := range gateways {
 		address := g.awaitMQTT(t)
-		await.True(t, func() bool { return hasKafkaListener(g.site.Image()) }, "the Kafka listener to be known")
+		await.True(t, func() bool { return streams.HasKafkaListener(g.site.Image()) }, "the Kafka listener to be known")
 		var subscriber *rawClient
 		await.True(t, func() bool { // the gateway may just be reconnecting its clients
 			subscriber = dialMQTT(address, "", fmt.Sprint("press", i), true)
@@ -158,7 +159,7 @@ func checkLocalControl(t *testing.T, from, to *Agent) {
 		}
 	}
 	await.True(t, func() bool {
-		value, _ := to.tables.lastValues.Get("valve/set")
+		value, _ := to.tables.Get("retained").Get("valve/set")
 		return bytes.HasSuffix(value, []byte(state))
 	}, "the table to have the retained message whose record was displaced")
 	for n := range 100 {
@@ -168,7 +169,7 @@ func checkLocalControl(t *testing.T, from, to *Agent) {
 		pump.wantMessage(t, fmt.Sprint("pump/level=", n))
 	}
 	await.True(t, func() bool {
-		m := to.retained.Get("pump/level")
+		m := to.retained.Index.Get("pump/level")
 		return m != nil && string(m.Payload) == "99"
 	}, "the last level to be retained")
 	await.NoError(t, errors.Join(sensor.leave(), pump.leave()))

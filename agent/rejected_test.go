@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"cistern/agent/api"
+	"cistern/agent/streams"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -19,7 +20,7 @@ var rejectedPartition = metadata.PartitionID{Stream: metadata.RejectedStream}
 func (a *Agent) reject(t *testing.T, topic string, value []byte) {
 	t.Helper()
 	r := batch.Record{Key: []byte(topic), Value: value, Headers: []batch.RecordHeader{{Key: "cistern.rejected", Value: []byte("why")}, {Key: "mqtt.client", Value: []byte("press-7")}}}
-	if err := ingesttest.Append(t.Context(), a.rejected, rejectedPartition, r); err != nil {
+	if err := ingesttest.Append(t.Context(), a.servers.Rejected, rejectedPartition, r); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -46,7 +47,7 @@ func TestRejectedMessages(t *testing.T) {
 		}
 	}
 	d := a.Status()
-	if n := a.rejected.count(); n != 3 || d.BacklogTotal().Records != 1 || len(d.Streams) != 1 {
+	if n := a.servers.Rejected.Count(); n != 3 || d.BacklogTotal().Records != 1 || len(d.Streams) != 1 {
 		t.Errorf("got %d rejected messages and a backlog of %+v in %d streams, want 3 and 1 record in 1 stream", n, d.BacklogTotal(), len(d.Streams))
 	}
 }
@@ -66,7 +67,7 @@ func TestRejectedMessagesAreBounded(t *testing.T) {
 		a.reject(t, "a/+", value)
 	}
 	log := a.store.Log(rejectedPartition)
-	await.True(t, func() bool { return log.Bytes() <= rejectedBytes+2<<20 }, "the oldest rejected messages to be deleted")
+	await.True(t, func() bool { return log.Bytes() <= streams.RejectedBytes+2<<20 }, "the oldest rejected messages to be deleted")
 	if got := tailed(t, a, api.TailQuery{Filter: "#", Beginning: true}); len(got) != 1 {
 		t.Errorf("other records: got %q, want 1", got)
 	}

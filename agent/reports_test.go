@@ -88,7 +88,7 @@ func TestReportsBypassBacklog(t *testing.T) {
 			break
 		}
 	}
-	a.webUIError.Store("a new warning makes a report due")
+	a.reporter.SetWebUIError("a new warning makes a report due")
 	a.reporter.Poll()
 	reader.await("report with the backlog", func(latest map[string]*api.Report) bool {
 		r := latest["default/g"]

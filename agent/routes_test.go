@@ -12,7 +12,7 @@ import (
 func TestRoutablePartitions(t *testing.T) {
 	a := open(t, "[[stream]]\nname = 'spare'\npartitions = 2\n")
 	want := []metadata.PartitionID{{Stream: "mqtt"}, {Stream: "spare"}, {Stream: "spare", Partition: 1}}
-	if diff := cmp.Diff(want, a.routablePartitions()); diff != "" {
+	if diff := cmp.Diff(want, a.routes.Routable()); diff != "" {
 		t.Errorf("partitions (-want +got):\n%s", diff)
 	}
 }

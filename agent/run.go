@@ -11,11 +11,14 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
+	"cistern/agent/datadir"
 	"cistern/agent/host/listen"
 	"cistern/agent/host/process"
 	"cistern/agent/part"
+	"cistern/agent/streams"
 	"cistern/firmware/board"
 	"cistern/gossip/base/retry"
+	"cistern/segstore"
 )
 
 // Run runs a gateway and monitors its board. It returns nil after a clean shutdown when ctx is canceled, or
@@ -24,14 +27,16 @@ import (
 // On process.ErrRestart it re-executes the binary in the same process, so that the service manager keeps
 // supervising it. Board failures only raise warnings.
 func Run(ctx context.Context, c config.Config, dir *siteconfig.Dir, version string, log *slog.Logger) error {
-	a := New(c, version, log)
-	if err := cmp.Or(a.checkDiskSize(), a.checkDataDir()); err != nil {
+	inMemory, err := datadir.CheckVolatile(c.Gateway.Data)
+	if err := cmp.Or(datadir.CheckSize(&c), err); err != nil {
 		return err
 	}
+	a := New(c, version, log)
+	a.inMemory = inMemory
 	a.siteConfigDir = dir
 	a.board = board.Open(c.Board) // before any other file; see board.Open
 	stopHeartbeat := a.heartbeat.Start(a.log)
-	err := listen.Guard(&a.config, func() error { return a.runWithBoard(ctx) }) // calls a.run
+	err = listen.Guard(&a.config, func() error { return a.runWithBoard(ctx) }) // calls a.run
 	stopHeartbeat()
 	a.board.Close()
 	pending := dir.State().Candidate
@@ -61,7 +66,7 @@ func (a *Agent) run(ctx context.Context) error {
 	if err := a.open(); err != nil {
 		return errors.Join(err, a.close())
 	}
-	parts := newSupervisor(a.log)
+	parts := part.NewSupervisor(a.log)
 	a.heartbeat.Expect(process.StuckAfter, process.PartJournal, process.PartWatch)
 	a.start(parts)
 	if err := a.serve(ctx, parts); err != nil {
@@ -72,12 +77,12 @@ func (a *Agent) run(ctx context.Context) error {
 	}
 	a.notifyManager("READY=1")
 	a.log.Info("ready", "after", time.Since(a.started).Round(time.Millisecond).String(),
-		"mqtt", a.mqttAddresses(), "web_ui", cmp.Or(a.status.URL(), "none"), "data", a.config.Gateway.Data, "uplink", a.uplinkName())
+		"mqtt", a.servers.MQTTAddresses(), "web_ui", cmp.Or(a.status.URL(), "none"), "data", a.config.Gateway.Data, "uplink", a.uplinkName())
 
 	var failure error
 	select {
 	case <-ctx.Done():
-	case failure = <-parts.failed:
+	case failure = <-parts.Failed():
 		if !errors.Is(failure, process.ErrRestart) {
 			a.log.Error("a part failed, stopping", "error", failure)
 		}
@@ -85,35 +90,6 @@ func (a *Agent) run(ctx context.Context) error {
 	stopErr := a.stop(parts, errors.Join(context.Cause(ctx), failure))
 	a.log.Info("stopped", "clean", stopErr == nil && (failure == nil || errors.Is(failure, process.ErrRestart)))
 	return errors.Join(failure, stopErr)
-}
-
-// open creates all parts in dependency order. A part that needs a later one is given a function, which it
-// must not call until it is running. Only the journal's committers are started here.
-func (a *Agent) open() error {
-	for _, step := range []func() error{
-		a.openStore,
-		a.openSite,
-		a.prepareContainer,
-		a.openBootTimes,
-		a.openIngest,
-		a.openAudit,
-		a.openTables,
-		a.saveRoutes,
-		a.openRollouts,
-		a.openUsers,
-		a.openKafka,
-		a.openUpstream,
-		a.openBridges,
-		a.openDownlink,
-		a.openReporter,
-		a.openStatus,
-		a.findPoweroff,
-	} {
-		if err := step(); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // freeSpace returns the number of bytes still available for records. Store.AvailableBytes alone omits the journal
@@ -124,31 +100,28 @@ func (a *Agent) freeSpace(ctx context.Context, atMost int64) int64 {
 }
 
 // start starts all parts except the servers for operators and devices, which are started by serve.
-func (a *Agent) start(parts *supervisor) {
-	parts.start(part.Journal, a.store.Run)
-	a.site.Start(parts.start)
-	parts.start(part.Tables, a.tables.run)
-	parts.start(part.DiskQuotas, func(ctx context.Context) error { return a.diskQuota.Run(ctx, a.freeSpace) })
-	parts.start(part.Retained, a.runRetained)
-	a.startRelay(parts)
-	a.startGroups(parts)
-	parts.start(part.Clock, a.bootTimes.Run)
-	a.upstream.Start(parts.start)
-	if a.siteConfig != nil {
-		parts.start(part.SiteConfig, a.siteConfig.Run)
-	}
-	a.reporter.Start(parts.start)
-	parts.start(part.Watch, a.watch)
-	parts.start(part.JournalCheck, func(ctx context.Context) error { return a.heartbeat.CheckJournal(ctx, a.store.AwaitCommitters) })
+func (a *Agent) start(parts *part.Supervisor) {
+	parts.Start(part.Journal, a.store.Run)
+	a.site.Start(parts.Start, a.upstream)
+	parts.Start(part.Tables, a.tables.Run)
+	parts.Start(part.DiskQuotas, func(ctx context.Context) error { return a.diskQuota.Run(ctx, a.freeSpace) })
+	parts.Start(part.Retained, a.retained.Run)
+	a.servers.Start(parts.Start)
+	parts.Start(part.Clock, a.time.Run)
+	a.upstream.Start(parts.Start)
+	parts.Start(part.SiteConfig, a.siteConfig.Run)
+	a.reporter.Start(parts.Start)
+	parts.Start(part.Watch, a.watch)
+	parts.Start(part.JournalCheck, func(ctx context.Context) error { return a.heartbeat.CheckJournal(ctx, a.store.AwaitCommitters) })
 }
 
-// serve starts the status server, waits for the site, and then starts the MQTT server and the bridges.
+// serve starts the status server, waits for the site, and then serves clients.
 // This order lets operators see the status while the gateway is waiting.
-func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
+func (a *Agent) serve(ctx context.Context, parts *part.Supervisor) error {
 	if err := a.status.Listen(); err != nil {
 		return listen.Explain(listen.KeyHTTP, err)
 	}
-	parts.start(part.Status, a.status.Run)
+	parts.Start(part.Status, a.status.Run)
 	a.log.Info("status: listening", "socket", a.status.Socket)
 	if addr := a.status.Addr(); addr != nil {
 		a.log.Info("status: listening", "http", addr.String())
@@ -156,35 +129,44 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	if err := a.status.HTTPError(); err != nil {
 		// It is not retried, because the gateway would take the port when its owner restarts.
 		// Finding that owner is slow, so it waits until devices are served.
-		defer func() { a.webUIError.Store(fmt.Sprint(listen.Cause(err))) }()
+		defer func() { a.reporter.SetWebUIError(fmt.Sprint(listen.Cause(err))) }()
 	}
-	if err := parts.await(ctx, a.awaitAdmission); err != nil {
+	awaitSite := func(ctx context.Context) error { return a.site.Await(ctx, a.access.Users, a.siteConfig) }
+	if err := parts.Await(ctx, awaitSite); err != nil {
 		return err
+	}
+	return a.serveClients(ctx, parts)
+}
+
+// serveClients starts the servers and the bridges. The rule for all protocols is that a gateway admits clients only
+// under a committed site config and committed users. The cost is that a gateway that restarts alone has waited for
+// site.CatchUpTimeout by now.
+//
+// A gateway that can't run the committed site config does all its other work, but opens no listeners. The
+// decision holds for the life of the process: rollout.SiteConfig restarts the gateway when it has to change.
+func (a *Agent) serveClients(ctx context.Context, parts *part.Supervisor) error {
+	admitsClients := a.siteConfig.DecideAdmission()
+	if !admitsClients {
+		a.site.RefuseClients()
 	}
 	a.upstream.Orphans.AwaitAdoption(ctx)
-	if _, err := a.newRouter(); err != nil {
+	if _, err := a.routes.Build(); err != nil {
 		return err
 	}
-	a.startSeed(ctx, parts)
-	server := a.newMQTT()
+	a.retained.StartSeed(ctx, parts.Start)
 	a.bridges.Begin(ctx)
-	if err := server.Listen(); err != nil {
-		return listen.Explain(listen.KeyMQTT, err)
-	}
-	if err := a.serveKafka(parts); err != nil {
+	if err := a.servers.Listen(parts.Start, admitsClients); err != nil {
 		return err
 	}
-	a.mqtt.Store(server)
-	parts.start(part.CommandReader, a.site.WhileMember(a.downlink.Read))
-	parts.start(part.Commands, func(ctx context.Context) error { return a.downlink.Run(ctx, server) })
-	parts.start(part.Sessions, a.sessions.Run)
-	parts.start(part.AuditLog, a.audit.Run)
-	parts.start(part.Users, a.userStore.Run)
-	if a.hasPeers() {
-		parts.start(part.VirtualIP, a.site.VIP.Run) // stops after the MQTT server, so that devices see their connections close
-	}
-	parts.start(part.MQTT, a.site.WhileMember(server.Run))
-	parts.start(part.Bridges, a.site.WhileMember(a.bridges.Run))
+	server := a.servers.MQTT()
+	auditStream := &streams.Audit{Config: &a.config, Site: a.site, Records: a.ingest, Uplink: a.upstream}
+	parts.Start(part.CommandReader, a.site.WhileMember(a.downlink.Read))
+	parts.Start(part.Commands, func(ctx context.Context) error { return a.downlink.Run(ctx, server) })
+	parts.Start(part.Sessions, a.servers.SessionStore().Run)
+	parts.Start(part.AuditLog, func(ctx context.Context) error { return a.audit.Run(ctx, auditStream) })
+	parts.Start(part.Users, a.access.Users.Run)
+	a.servers.ServeMQTT(parts.Start)
+	parts.Start(part.Bridges, a.site.WhileMember(func(ctx context.Context) error { return a.bridges.Run(ctx, server) }))
 	return nil
 }
 
@@ -195,7 +177,7 @@ func (a *Agent) watch(ctx context.Context) error {
 	for {
 		a.upstream.Poll()
 		if !a.siteConfig.IsChanging() {
-			a.site.UpdateBacklogPolicy(a.mqtt.Load() != nil)
+			a.site.UpdateBacklogPolicy(a.reporter.IsServing())
 		}
 		a.retireStreams(ctx)
 		a.auditedFiles.Poll()
@@ -206,4 +188,17 @@ func (a *Agent) watch(ctx context.Context) error {
 			return nil
 		}
 	}
+}
+
+// retireStreams deletes the records of retired streams that neither a device nor a bridge still needs.
+func (a *Agent) retireStreams(ctx context.Context) {
+	const timeLimit = time.Second // the next call continues
+	ctx, cancel := context.WithTimeout(ctx, timeLimit)
+	defer cancel()
+	a.upstream.Retirer.Poll(func(log *segstore.Log) int64 {
+		if a.siteConfig.IsChanging() {
+			return 0 // a rollback may bring the stream back
+		}
+		return a.bridges.NeededFrom(log.Partition(), a.servers.NeededFrom(ctx, log))
+	})
 }

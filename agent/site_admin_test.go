@@ -67,14 +67,14 @@ func TestElectEvacuated(t *testing.T) {
 	a, stop := w.start()
 	defer stop()
 	req := api.ElectRequest{Stream: metadata.DefaultStream, To: a.config.Gateway.Name}
-	if response, err := a.site.Elect(await.Context(t), req); err != nil || response.Leader != req.To {
+	if response, err := a.site.Replicated.Elect(await.Context(t), req); err != nil || response.Leader != req.To {
 		t.Errorf("before the evacuation: got %+v, %v", response, err)
 	}
-	if err := a.site.Evacuate(await.Context(t), api.MemberRequest{Name: req.To, On: true}); err != nil {
+	if err := a.site.Replicated.Evacuate(await.Context(t), api.MemberRequest{Name: req.To, On: true}); err != nil {
 		t.Fatal(err)
 	}
 	await.True(t, func() bool { m, _ := a.site.Quorum.Image().Member(req.To); return m.Evacuated }, "the evacuation")
-	if response, err := a.site.Elect(await.Context(t), req); err == nil || !strings.Contains(err.Error(), "--undo") {
+	if response, err := a.site.Replicated.Elect(await.Context(t), req); err == nil || !strings.Contains(err.Error(), "--undo") {
 		t.Errorf("after it: got %+v, %v, want an error with a hint", response, err)
 	}
 }

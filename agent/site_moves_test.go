@@ -17,6 +17,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/datadir"
 	"cistern/agent/host/process"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
@@ -86,7 +87,7 @@ func (m *movingGateway) runOnce(n int) {
 // orphaned.
 func electLeaders(t *testing.T, a *Agent) {
 	t.Helper()
-	if !a.hasPeers() {
+	if a.site.IsStandalone() {
 		return
 	}
 	await.True(t, func() bool {
@@ -98,7 +99,7 @@ func electLeaders(t *testing.T, a *Agent) {
 		var errs []error
 		for s, p := range a.Status().Partitions() {
 			if strings.HasSuffix(p.Awaits, "`cistern partitions elect --unclean` (its last in-sync log was orphaned)") {
-				_, err := a.site.Elect(t.Context(), api.ElectRequest{Stream: s.Name, Partition: p.Partition, Unclean: true})
+				_, err := a.site.Replicated.Elect(t.Context(), api.ElectRequest{Stream: s.Name, Partition: p.Partition, Unclean: true})
 				errs = append(errs, err)
 			}
 		}
@@ -111,7 +112,7 @@ func (m *moveTest) publish(a *Agent, n int) {
 	m.t.Helper()
 	for range n {
 		m.published++
-		partition := int32(m.published) % a.partitions("mqtt")
+		partition := int32(m.published) % a.stream("mqtt").Partitions
 		a.append(m.t, metadata.PartitionID{Stream: "mqtt", Partition: partition}, batch.Record{Value: fmt.Append(nil, m.published), Timestamp: time.Now().UnixMilli()})
 	}
 }
@@ -139,7 +140,7 @@ func (m *movingGateway) start() (a *Agent, stop func()) {
 		ctx, cancel := context.WithCancel(context.Background())
 		ended := make(chan error, 1)
 		go func() { ended <- a.run(ctx) }()
-		await.True(m.t, func() bool { return a.mqtt.Load() != nil || len(ended) > 0 }, "devices to be able to connect")
+		await.True(m.t, func() bool { return a.servers.MQTT() != nil || len(ended) > 0 }, "devices to be able to connect")
 		if len(ended) == 0 {
 			stop = sync.OnceFunc(func() {
 				cancel()
@@ -167,7 +168,7 @@ var changes = []struct {
 	{"in its site", func(w *movingGateway) { w.config.Site, w.config.Streams[0].Partitions = w.site, 3 }},
 	{"in a new site", func(w *movingGateway) {
 		w.config.Site, w.config.Streams[0].Partitions = w.site, 1
-		if err := ForgetSite(w.config); err != nil && !errors.Is(err, os.ErrNotExist) {
+		if err := datadir.ForgetSite(w.config); err != nil && !errors.Is(err, os.ErrNotExist) {
 			w.t.Fatal(err)
 		}
 	}},
@@ -233,7 +234,7 @@ func TestGatewayJoinsAndLeaves(t *testing.T) {
 		w.publish(a, 3)
 		removeIdleMember(t, a, b, "second")
 		stopSecond()
-		if err := ForgetSite(second.config); err != nil {
+		if err := datadir.ForgetSite(second.config); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -90,7 +90,7 @@ func TestBacklogFromBeforeTheSite(t *testing.T) {
 	if d := g0.Status(); !hasWarning(d, api.RecordsLost) {
 		t.Errorf("after g1 was removed: got the warnings %+v, want %s", d.Health, api.RecordsLost)
 	}
-	if _, err := g0.dismiss(t.Context(), api.DismissRequest{}); err != nil {
+	if _, err := g0.reporter.Dismiss(t.Context(), api.DismissRequest{}); err != nil {
 		t.Fatal(err)
 	}
 	if d := g0.Status(); hasWarning(d, api.RecordsLost) {

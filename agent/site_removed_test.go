@@ -18,7 +18,7 @@ import (
 func TestRemovedGatewayRejectsDevices(t *testing.T) {
 	g := startSite(t)
 	defer g.g0.removeG1(t)
-	address := g.mqtt.Load().Addrs()[0].String()
+	address := g.servers.MQTT().Addrs()[0].String()
 	if err := dial(address); err != nil {
 		t.Fatal(err)
 	}
@@ -30,7 +30,7 @@ func TestRemovedGatewayRejectsDevices(t *testing.T) {
 	g.Agent = New(g.config, "test", testLog(t))
 	g.stop = run(t, g.Agent)
 	g.awaitRemoved()
-	if g.mqtt.Load() != nil {
+	if g.servers.MQTT() != nil {
 		t.Error("devices can connect after a restart")
 	}
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"cistern/agent/datadir"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
@@ -86,7 +87,7 @@ func TestNewSiteKeepsPartition(t *testing.T) {
 	g := w.newGateway()
 	g.config.Gateway.Site = "plant-7"
 	g.runOnce(2)
-	if err := ForgetSite(g.config); err != nil {
+	if err := datadir.ForgetSite(g.config); err != nil {
 		t.Fatal(err)
 	}
 	g.runOnce(2)

@@ -94,7 +94,7 @@ func (a *Agent) evacuateAndRemove(t testing.TB, name string) {
 	t.Helper()
 	s, ctx := a.site, context.WithoutCancel(t.Context()) // it may run after the test
 	await.True(t, func() bool {                          // a request that returned an error may still have been applied
-		err := errors.Join(s.Evacuate(ctx, api.MemberRequest{Name: name, On: true}), s.RemoveMember(ctx, api.MemberRequest{Name: name}))
+		err := errors.Join(s.Replicated.Evacuate(ctx, api.MemberRequest{Name: name, On: true}), s.Replicated.RemoveMember(ctx, api.MemberRequest{Name: name}))
 		_, isMember := s.Quorum.Image().Member(name)
 		return err == nil || !isMember
 	}, "%s to lead nothing", name)

@@ -17,7 +17,7 @@ import (
 )
 
 func (a *Agent) usersTable() *table.Table {
-	return a.tables.all[slices.IndexFunc(a.tables.all, func(t *table.Table) bool { return t.Name() == userlist.Table })]
+	return a.tables.Get(userlist.Table)
 }
 
 // Someone who steals a disk can write anything to the site's table. Without an operator key, that cannot add
@@ -31,7 +31,7 @@ func TestUsersNeedSignature(t *testing.T) {
 	g.config.Gateway.Site, g.config.Site.Operators = "plant-7", []string{anna.Public().String()}
 	a, stop := g.start()
 	defer stop()
-	u := a.userStore
+	u := a.access.Users
 	rows := a.usersTable()
 	hash, err := users.Hash("secret", true)
 	if err != nil {
@@ -61,7 +61,7 @@ func TestUsersNeedSignature(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, want := range map[string]bool{"press-7": true, "press-8": false, "press-9": false, "thief": false, "imported": false} {
-		if ok := a.users.Has(name); ok != want {
+		if ok := a.access.Verifier.Has(name); ok != want {
 			t.Errorf("%s can authenticate: got %v, want %v", name, ok, want)
 		}
 	}
@@ -101,7 +101,7 @@ func TestRevocationDoesNotReviveUsers(t *testing.T) {
 	a, stop := g.start()
 	put := func(by *operator.Key, name string, revision uint64, value string) {
 		row := by.Seal(operator.Row{Table: userlist.Table, Site: "plant-7", Key: name, Revision: revision, Value: []byte(value)})
-		await.NoError(t, a.userStore.Put(await.Context(t), userlist.Change{Name: name, Value: string(row)}))
+		await.NoError(t, a.access.Users.Put(await.Context(t), userlist.Change{Name: name, Value: string(row)}))
 	}
 	put(anna, "changed", 1, hash)
 	put(anna, "removed", 1, hash)
@@ -111,10 +111,10 @@ func TestRevocationDoesNotReviveUsers(t *testing.T) {
 
 	g.config.Site.Operators = g.config.Site.Operators[:1]
 	check := func(when string) {
-		if a.users.Has("changed") {
+		if a.access.Verifier.Has("changed") {
 			t.Errorf("%s, the old password is valid again", when)
 		}
-		if !a.users.Account("removed").Removed {
+		if !a.access.Verifier.Account("removed").Removed {
 			t.Errorf("%s, the removed user is back", when)
 		}
 		if ignored := a.Status().Site.UsersIgnored; !slices.Equal(ignored, []string{"changed", "removed"}) {
@@ -130,5 +130,5 @@ func TestRevocationDoesNotReviveUsers(t *testing.T) {
 	defer stop()
 	check("after a compaction")
 	put(anna, "changed", 3, hash)
-	await.True(t, func() bool { return a.users.Has("changed") }, "the user to be valid once it is signed")
+	await.True(t, func() bool { return a.access.Verifier.Has("changed") }, "the user to be valid once it is signed")
 }

@@ -38,7 +38,7 @@ func (o boardStop) Error() string { return string(o.Kind) }
 
 // stop stops all parts in the stages defined by package part. Parts that write to disk stop first, and
 // connections to other gateways close last.
-func (a *Agent) stop(parts *supervisor, cause error) error {
+func (a *Agent) stop(parts *part.Supervisor, cause error) error {
 	event, byBoard := errors.AsType[boardStop](cause)
 	if !byBoard && !a.restartsAfter(cause) { // the process will exit
 		a.notifyManager("STOPPING=1")
@@ -51,9 +51,9 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 	a.log.Info("stopping")
 	a.heartbeat.Expect(process.MaxStop, "the stop")
 	a.board.Show(board.ShuttingDown)
-	parts.cancelEarly() // stop accepting records
+	parts.CancelEarly() // stop accepting records
 	var errs []error
-	stopServers := func() error { return parts.stop(limits.part, part.Servers) }
+	stopServers := func() error { return parts.Stop(limits.part, part.Servers) }
 	commit := func() error {
 		return runWithTimeout(limits.commit, "the last commit", func() error { a.closeIngest(); return nil })
 	}
@@ -63,7 +63,7 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 		errs = append(errs, stopServers(), commit())
 	}
 	errs = append(errs, a.handOver(parts, limits))
-	errs = append(errs, parts.stop(limits.part, part.Storage))
+	errs = append(errs, parts.Stop(limits.part, part.Storage))
 	closeErr := a.closeStore(limits.store)
 	took := time.Since(event.At)
 	if closeErr == nil {
@@ -78,24 +78,24 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 		}))
 	}
 	// Only the parts of stage part.Final are left.
-	errs = append(errs, closeErr, parts.stopAll(normalStop.part), runWithTimeout(normalStop.part, "the site", a.site.Close))
+	errs = append(errs, closeErr, parts.StopAll(normalStop.part), runWithTimeout(normalStop.part, "the site", a.site.Close))
 	return errors.Join(errs...)
 }
 
 // restartsAfter reports whether the binary is re-executed after a shutdown with the given cause.
 func (a *Agent) restartsAfter(cause error) bool {
-	inRollout := a.siteConfigDir != nil && a.siteConfigDir.State().Candidate != nil
+	inRollout := a.siteConfigDir.State().Candidate != nil
 	failed := cause != nil && !errors.Is(cause, context.Canceled)
 	return (inRollout && failed) || errors.Is(cause, process.ErrRestart)
 }
 
 // handOver writes the last drain positions to the site, and hands over the partitions that this gateway leads.
-func (a *Agent) handOver(parts *supervisor, limits *stopLimits) error {
-	drainErr := parts.stop(limits.part, part.Uplink)
+func (a *Agent) handOver(parts *part.Supervisor, limits *stopLimits) error {
+	drainErr := parts.Stop(limits.part, part.Uplink)
 	ctx, cancel := context.WithTimeout(context.Background(), limits.site)
 	defer cancel()
 	a.upstream.Cursors.WriteLast(ctx)
-	siteErr := parts.stop(limits.part, part.Membership)
+	siteErr := parts.Stop(limits.part, part.Membership)
 	a.site.Leave(limits.site)
 	return errors.Join(drainErr, siteErr)
 }
@@ -128,7 +128,10 @@ func (a *Agent) close() error {
 	if a.ingest != nil {
 		a.closeIngest()
 	}
-	siteErr := a.site.Close()
+	var siteErr error
+	if a.site != nil {
+		siteErr = a.site.Close()
+	}
 	if a.store == nil {
 		return siteErr
 	}

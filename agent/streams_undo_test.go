@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"cistern/agent/api"
+	"cistern/agent/check"
 	"cistern/agent/config"
 	"cistern/bridge/status"
 	"cistern/gossip/base/await"
@@ -101,7 +102,7 @@ func TestRemovedStream(t *testing.T) {
 func TestStreamOfKafkaClientIsNotRetired(t *testing.T) {
 	t.Parallel()
 	g := newEditedGateway(t, "")
-	await.NoError(t, g.createStream(t.Context(), metadata.DefaultStreamConfig("typo"), "", netip.Addr{}))
+	await.NoError(t, g.servers.CreateStream(t.Context(), metadata.DefaultStreamConfig("typo"), "", netip.Addr{}))
 	g.restart(typoStream + "retention = '1d'")
 	g.restart("")
 	if s := g.row("typo"); s == nil || s.Undeclared {
@@ -116,7 +117,7 @@ func TestStreamOfAnotherGatewayIsNotRetired(t *testing.T) {
 			c.Streams = append(slices.Clone(c.Streams), metadata.DefaultStreamConfig("typo"))
 		}
 	})
-	await.True(t, func() bool { return gateways[0].partitions("typo") > 0 }, "the stream to be created")
+	await.True(t, func() bool { return gateways[0].stream("typo").Partitions > 0 }, "the stream to be created")
 	if s := gateways[0].row("typo"); s == nil || s.Undeclared {
 		t.Errorf("got %+v, want an ordinary stream", s)
 	}
@@ -127,7 +128,7 @@ func (g *editedGateway) queueForOfflineDevice() {
 	device := dialMQTT(g.awaitMQTT(g.t), "", "device", false)
 	device.subscribe("plant/a")
 	await.NoError(g.t, device.leave())
-	await.True(g.t, func() bool { offline, _ := g.sessions.Count(); return offline == 1 }, "the device to be offline")
+	await.True(g.t, func() bool { offline, _ := g.servers.SessionStore().Count(); return offline == 1 }, "the device to be offline")
 	sensor := dialMQTT(g.awaitMQTT(g.t), "", "sensor", true)
 	sensor.publish("plant/other", []byte("0"), false)
 	sensor.publish("plant/a", []byte("1"), false)
@@ -139,11 +140,11 @@ func TestRetiredStreamKeepsQueuedMessages(t *testing.T) {
 	g := newEditedGateway(t, typoStream+typoRoute)
 	g.queueForOfflineDevice()
 	g.restart("")
-	neededFrom := func() int64 { return g.neededFrom(t.Context(), g.store.Log(typoPartition)) }
+	neededFrom := func() int64 { return g.servers.NeededFrom(t.Context(), g.store.Log(typoPartition)) }
 	if got := neededFrom(); got != 1 {
 		t.Errorf("records are needed from offset %d, want that of the queued message", got)
 	}
-	await.NoError(t, g.sessions.Forget(t.Context(), "device"))
+	await.NoError(t, g.servers.SessionStore().Forget(t.Context(), "device"))
 	await.True(t, func() bool { return neededFrom() == 2 }, "the records to be unneeded")
 }
 
@@ -160,7 +161,7 @@ func TestSideEffects(t *testing.T) {
 			local:                                  "could reorder",
 			local + "partitions = 2\n" + typoRoute: "could reorder",
 		} {
-			effects, err := SideEffects(g.parse(toml))
+			effects, err := check.SideEffects(g.parse(toml))
 			if got := strings.Join(effects, "\n"); err != nil || len(effects) != min(1, len(want)) || !strings.Contains(got, want) {
 				t.Errorf("%s, %q: got %q, %v; want %q", state, toml, effects, err, want)
 			}

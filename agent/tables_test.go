@@ -43,15 +43,15 @@ func TestUsersStayInSite(t *testing.T) {
 			}
 		}
 		a, stop := w.start()
-		if a.hasPeers() {
-			if hasUser := a.users.Has("press-7"); hasUser != run.hasUser {
+		if !a.site.IsStandalone() {
+			if hasUser := a.access.Verifier.Has("press-7"); hasUser != run.hasUser {
 				t.Errorf("run %d, %s: the site has the user: %v, want %v", i, run.change, hasUser, run.hasUser)
 			}
-			if err := a.userStore.Put(await.Context(t), userlist.Change{Name: "press-7", Value: hash}); err != nil {
+			if err := a.access.Users.Put(await.Context(t), userlist.Change{Name: "press-7", Value: hash}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if err := a.tables.sessions.Put(await.Context(t), "press-7", []byte("its session")); err != nil {
+		if err := a.sessions.Put(await.Context(t), "press-7", []byte("its session")); err != nil {
 			t.Fatal(err)
 		}
 		a.append(t, metadata.PartitionID{Stream: commands.Name}, batch.Record{Key: []byte("valve/set"), Value: []byte("open")})

@@ -52,14 +52,14 @@ func (f *passwordFile) await(a *Agent, all ...string) {
 	f.t.Helper()
 	for _, user := range all {
 		name, password, _ := strings.Cut(user, "=")
-		await.True(f.t, func() bool { return a.userStore.Get(name) == f.hash(password) }, "%s at %s", user, a.config.Gateway.Name)
+		await.True(f.t, func() bool { return a.access.Users.Get(name) == f.hash(password) }, "%s at %s", user, a.config.Gateway.Name)
 	}
 }
 
 // awaitStored waits until the table has a row for a user.
 func awaitStored(t *testing.T, a *Agent, name string) {
 	t.Helper()
-	await.True(t, func() bool { return a.userStore.List(true).Find(name).Row != "" }, "%s to be stored", name)
+	await.True(t, func() bool { return a.access.Users.List(true).Find(name).Row != "" }, "%s to be stored", name)
 }
 
 // A password file controls its users until `cistern user` changes them. This holds across restarts, after the
@@ -71,17 +71,17 @@ func TestPasswordFileIsAnInput(t *testing.T) {
 	f.write("changed=1", "removed=1", "edited=1", "deleted=1", "back=1")
 	a, stop := g.start()
 	f.await(a, "changed=1", "removed=1", "edited=1", "deleted=1", "never=")
-	await.NoError(t, a.userStore.Put(await.Context(t),
+	await.NoError(t, a.access.Users.Put(await.Context(t),
 		userlist.Change{Name: "changed", Value: f.hash("2")}, userlist.Change{Name: "removed", Value: userlist.Removed}, userlist.Change{Name: "added", Value: f.hash("2")}))
 	await.True(t, func() bool {
 		_, err := os.Stat(filepath.Join(g.config.Gateway.Data, "users-imported.json"))
 		return err == nil
 	}, "the first import")
-	await.NoError(t, a.userStore.Problem())
+	await.NoError(t, a.access.Users.Problem())
 
 	f.write("changed=1", "removed=3", "edited=3")
 	f.await(a, "edited=3", "deleted=removed", "back=removed", "changed=2", "removed=removed")
-	await.True(t, func() bool { return a.userStore.Problem() != nil }, "a warning about the line without effect")
+	await.True(t, func() bool { return a.access.Users.Problem() != nil }, "a warning about the line without effect")
 	stop()
 
 	f.write("changed=1", "removed=3", "edited=3", "back=4", "new=4") // while the gateway is stopped
@@ -100,8 +100,8 @@ func TestPasswordFileIsAnInput(t *testing.T) {
 		f.await(a, want...)
 		awaitStored(t, a, "new")
 		awaitStored(t, a, "added")
-		if a.hasPeers() {
-			if old, ignored := a.userStore.Unsigned(); !slices.Equal(old, []string{"added", "changed", "removed"}) || ignored != nil {
+		if !a.site.IsStandalone() {
+			if old, ignored := a.access.Users.Unsigned(); !slices.Equal(old, []string{"added", "changed", "removed"}) || ignored != nil {
 				t.Errorf("got %q to sign and %q ignored, want only the users that the file does not control to sign", old, ignored)
 			}
 		}
@@ -127,7 +127,7 @@ func TestPasswordFilesOfSite(t *testing.T) {
 	}
 	first.await(b, "only-first=1")
 
-	await.NoError(t, b.userStore.Put(await.Context(t), userlist.Change{Name: "removed", Value: userlist.Removed}))
+	await.NoError(t, b.access.Users.Put(await.Context(t), userlist.Change{Name: "removed", Value: userlist.Removed}))
 	first.write("only-first=2", "removed=1")
 	first.await(b, "only-first=2", "deleted=removed", "removed=removed")
 	second.write("deleted=1", "removed=2", "only-second=1")

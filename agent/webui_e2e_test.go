@@ -40,7 +40,7 @@ func TestWebUIFollowsMQTTAccess(t *testing.T) {
 	for _, g := range gateways {
 		g.awaitMQTT(t)
 		awaitStored(t, g, "press")
-		g.mqtt.Report(problem.Problem{Kind: problem.DevicesRejected, Client: "secret-valve", Reason: "wrong password"})
+		g.problems.Report(problem.Problem{Kind: problem.DevicesRejected, Client: "secret-valve", Reason: "wrong password"})
 	}
 	sender := []batch.RecordHeader{{Key: "mqtt.client", Value: []byte("secret-valve")}, {Key: "cistern.user", Value: []byte("secret-user")},
 		{Key: "cistern.address", Value: []byte("secret-host")}, {Key: "cistern.device", Value: []byte("secret-valve")}}

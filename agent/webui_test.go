@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"cistern/agent/api"
+	"cistern/agent/check"
 	"cistern/agent/config"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/mqtt"
@@ -64,7 +65,7 @@ func TestTakenWebUIPortIsANote(t *testing.T) {
 	await.NoError(t, err)
 	defer taken.Close()
 	a := newAgent(t, fmt.Sprintf("[status]\nhttp = '%s'", taken.Addr()))
-	if _, errs := CheckStart(a.config); len(errs) > 0 {
+	if _, errs := check.Start(a.config); len(errs) > 0 {
 		t.Errorf("CheckStart: got %v, want no error", errs)
 	}
 	run(t, a)

@@ -157,7 +157,8 @@ func (c *bootClock) observe(r TimeReading, age int64) bool {
 type downtime struct {
 	mu sync.Mutex
 	timeline
-	observedAt int64 // store age when the clocks were last read
+	observedAt int64              // store age when the clocks were last read
+	trusted    func() TimeReading // see Store.UseTime
 }
 
 // loadTimeline continues the stored timeline. The result must be durable before the first record is, or the next Open
@@ -201,17 +202,24 @@ func (s *Store) putTimeline() {
 	s.state.Put(timelineKey, b)
 }
 
+// UseTime gives the store its source for the time of day. Call it before Run.
+func (s *Store) UseTime(trusted func() TimeReading) {
+	s.downtime.mu.Lock()
+	defer s.downtime.mu.Unlock()
+	s.downtime.trusted = trusted
+}
+
 // readClocks updates the timeline, and reports whether it has changed.
 func (s *Store) readClocks() bool {
-	if s.clock.Trusted == nil {
-		return false
-	}
 	d := &s.downtime
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if d.trusted == nil {
+		return false
+	}
 	_, uptime := s.uptime()
 	resumed := d.observeUptime(uptime, d.observedAt)
-	reading := s.clock.Trusted()
+	reading := d.trusted()
 	d.observedAt = s.clock.age()
 	learned := d.Current.observe(reading, d.observedAt)
 	if resumed || learned {

@@ -56,7 +56,7 @@ func (s *Store) expire() {
 
 // Expire drops the log's expired records right away if its stream has DropUndrained. The drain calls it before it
 // sends the record at offset. undated reports that this record may yet prove to have expired, because it predates
-// a power-off whose length is unknown until Clock.Trusted has a verified time.
+// a power-off whose length is unknown until the source of Store.UseTime has a verified time.
 func (l *Log) Expire(offset int64) (undated bool) {
 	s := l.store
 	if c, _ := s.Stream(l.Partition().Stream); !c.DropUndrained || c.RetentionTime == 0 {

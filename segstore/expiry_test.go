@@ -196,13 +196,13 @@ func (h *host) start(off time.Duration, reboot bool) {
 		h.bootAt = c.Clock.Mono()
 	}
 	c.Clock.Boot = func() (string, time.Duration) { return fmt.Sprint(h.bootAt), c.Clock.Mono() - h.bootAt }
-	c.Clock.Trusted = func() (r TimeReading) {
+	s := openStore(h.t, c)
+	s.UseTime(func() (r TimeReading) {
 		for _, add := range h.sources {
 			add(&r, c.Clock.Wall())
 		}
 		return r
-	}
-	s := openStore(h.t, c)
+	})
 	h.t.Cleanup(func() { s.Close() })
 	h.Store = s
 	stream := testStream("a", 2)

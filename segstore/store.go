@@ -50,10 +50,9 @@ type Clock struct {
 	// Sleep implements the pauses taken while zeroing a spare segment and while repacking.
 	Sleep func(time.Duration)
 
-	// Boot returns the name of the host's current boot and the time since then, and Trusted the time of day. If they
-	// are nil, retention does not count the time during which the store was closed. Open does not call Trusted.
-	Boot    func() (name string, uptime time.Duration)
-	Trusted func() TimeReading
+	// Boot returns the name of the host's current boot and the time since then. Without it and [Store.UseTime],
+	// retention does not count the time during which the store was closed.
+	Boot func() (name string, uptime time.Duration)
 }
 
 // storeClock adds the store's age to a Clock. Its fields do not change after Open.

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"cistern/agent/api"
-	"cistern/agent/health"
 	"cistern/bridge/mqtt/roster"
 	"cistern/bridge/problem"
 	"cistern/bridge/status"
@@ -19,7 +18,7 @@ import (
 // gateway is rejecting it.
 func TestMergeDevices(t *testing.T) {
 	list := func(problems []problem.Problem, all ...status.Device) *api.DeviceList {
-		return health.ListDevices(slices.Values(all), problems, api.DeviceQuery{})
+		return ListDevices(slices.Values(all), problems, api.DeviceQuery{})
 	}
 	offline, rejected := status.Device{Client: "disconnected"}, status.Device{Client: "rejected"}
 	l := mergeDevices(time.Now(), []api.Reply[*api.DeviceList]{
@@ -94,7 +93,7 @@ func TestRunsOfAScript(t *testing.T) {
 				}
 				var replies []api.Reply[*api.DeviceList]
 				for _, r := range rosters {
-					replies = append(replies, api.Reply[*api.DeviceList]{Response: health.ListDevices(slices.Values(r.Offline()), nil, api.DeviceQuery{})})
+					replies = append(replies, api.Reply[*api.DeviceList]{Response: ListDevices(slices.Values(r.Offline()), nil, api.DeviceQuery{})})
 				}
 				l := mergeDevices(time.Now(), replies)
 				if got := [3]int{len(l.Devices), l.Total, l.Offline}; got != [3]int{test.want, test.want, test.want} {

@@ -99,6 +99,15 @@ type Server struct {
 	servers         []*http.Server
 }
 
+// NewServer returns a server with only its addresses and authentication configured.
+func NewServer(c *config.Config) (s *Server, err error) {
+	s = &Server{HTTP: c.Status.HTTP, Hosts: c.Status.Hosts}
+	if s.Socket, err = c.SocketPath(); err == nil && c.Status.Files.CertFile != "" {
+		s.Auth, err = basicauth.Open(c.Status.Files)
+	}
+	return s, err
+}
+
 // Listen opens the socket and the TCP address. Run closes them. If the TCP address is in use, the server runs
 // without it, and HTTPError returns the reason.
 func (s *Server) Listen() error {

@@ -17,7 +17,6 @@ import (
 	"testing"
 
 	"cistern/agent/api"
-	"cistern/agent/health"
 	"cistern/agent/health/warn"
 	"cistern/bridge/problem"
 	"cistern/bridge/status"
@@ -38,7 +37,7 @@ type gateway struct {
 func (g *gateway) Status() *api.Document { return &g.doc }
 
 func (g *gateway) Devices(_ context.Context, q api.DeviceQuery) *api.DeviceList {
-	return health.ListDevices(slices.Values(g.devices), nil, q)
+	return ListDevices(slices.Values(g.devices), nil, q)
 }
 
 func (g *gateway) Tail(ctx context.Context, q api.TailQuery, emit func(*api.TailRecord) error) error {

@@ -48,11 +48,8 @@ type Config struct {
 	Retained    Retained
 	Table       *table.Table // see TableConfig
 	Logs        *sitelog.Logs
-	Partitions  func() []metadata.PartitionID // those that may hold messages for subscribers
-	Router      func() *mqtt.Router
+	Routes      mqtt.Routes
 	Records     *ingest.Accumulator
-	Unstored    func(metadata.PartitionID, *batch.Record) // see source.Source.SetUnstored
-	Origin      record.Origin
 	Logger      *slog.Logger
 }
 
@@ -64,6 +61,7 @@ type Uplink interface {
 
 // Site is implemented by site.Site, where the methods are documented.
 type Site interface {
+	Origin() string
 	IsStandalone() bool
 	WhileAssigned(ctx context.Context, bridge string, run func(context.Context) error) error
 	GatewayOf(bridge string) string
@@ -78,6 +76,11 @@ type Retained interface {
 	IsCurrent(topic string, payload []byte) bool
 	// Topics returns the topics that have a message.
 	Topics() []string
+}
+
+// Subscribers receive the inbound messages that a full disk rejects. [mqtt.Server] implements it.
+type Subscribers interface {
+	PublishUnstored(metadata.PartitionID, *batch.Record)
 }
 
 // Bridges holds the bridges of a gateway.
@@ -100,7 +103,17 @@ type halves struct {
 	out *mqttsink.Bridge
 }
 
-// New returns the bridges in c.File. It returns an error if their certificates or password files can't be used.
+// Check returns an error if the certificates or password files of a bridge can't be used.
+func Check(c *config.Config) error {
+	for _, b := range c.Bridges {
+		if _, err := new(certs.CredentialSet).Open(b.TLS, b.PasswordFile); err != nil {
+			return fmt.Errorf("bridge %s: %w", b.Name, err)
+		}
+	}
+	return nil
+}
+
+// New returns the bridges in c.File. Its errors are those of Check.
 func New(c Config) (all Bridges, err error) {
 	for _, options := range c.File.Bridges {
 		b := &bridge{Bridge: options, cfg: &c, start: positions{}, log: c.Logger.With("bridge", options.Name)}
@@ -110,27 +123,26 @@ func New(c Config) (all Bridges, err error) {
 		if !b.OnSite {
 			b.Dial, b.limiter = c.Uplink.Share()
 		}
-		b.Origin = c.Origin
+		b.Origin = c.Site.Origin
 		all = append(all, b)
 	}
 	return all, nil
 }
 
 // Run runs each bridge whenever it is assigned to this gateway, until ctx is canceled.
-func (all Bridges) Run(ctx context.Context) error {
+func (all Bridges) Run(ctx context.Context, subscribers Subscribers) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for _, b := range all {
-		group.Go(func() error { return b.cfg.Site.WhileAssigned(ctx, b.Name, b.run) })
-		if !b.cfg.Site.IsStandalone() {
-			group.Go(func() error { return b.standBy(ctx) })
-		}
+		run := func(ctx context.Context) error { return b.run(ctx, subscribers) }
+		group.Go(func() error { return b.cfg.Site.WhileAssigned(ctx, b.Name, run) })
+		group.Go(func() error { return b.standBy(ctx) })
 	}
 	<-ctx.Done()
 	return group.Wait()
 }
 
 // run runs the bridge on this gateway until ctx is canceled.
-func (b *bridge) run(ctx context.Context) (err error) {
+func (b *bridge) run(ctx context.Context, subscribers Subscribers) (err error) {
 	var state sync.WaitGroup
 	defer state.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -140,6 +152,7 @@ func (b *bridge) run(ctx context.Context) (err error) {
 
 	h := new(halves)
 	h.in = b.newSource()
+	h.in.SetUnstored(subscribers.PublishUnstored)
 	h.in.SetRetained(func(topic string) (*record.Message, bool) {
 		m, _ := b.cfg.Retained.Get(topic) // after an error, the broker's value is stored
 		return m, h.out != nil && h.out.IsPending(m)
@@ -161,8 +174,7 @@ func (b *bridge) run(ctx context.Context) (err error) {
 }
 
 func (b *bridge) newSource() *source.Source {
-	s := source.New(b.Config, b.creds, b.cfg.Router(), b.cfg.Records, b.log)
-	s.SetUnstored(b.cfg.Unstored)
+	s := source.New(b.Config, b.creds, b.cfg.Routes.Router(), b.cfg.Records, b.log)
 	if u := &b.cfg.File.Uplink; u.Upstream() == config.UpstreamMQTT {
 		s.SetUplink(source.Uplink{URL: u.MQTT.URL, Prefix: u.MQTT.Prefix, IsV311: b.cfg.Uplink.IsV311})
 	}
@@ -199,7 +211,7 @@ func (b *bridge) newSink(ctx context.Context, in *source.Source, from positions)
 // partitions implements mqttsink.BridgeConfig.Partitions. A command needs a receipt from its device, which a broker
 // can't give.
 func (b *bridge) partitions() []metadata.PartitionID {
-	return slices.DeleteFunc(b.cfg.Partitions(), func(p metadata.PartitionID) bool { return metadata.IsDownlink(p.Stream) })
+	return slices.DeleteFunc(b.cfg.Routes.Routable(), func(p metadata.PartitionID) bool { return metadata.IsDownlink(p.Stream) })
 }
 
 // isUnrelated implements mqttsink.BridgeConfig.IsUnrelated. Kafka clients can write any topic to any stream.
@@ -243,7 +255,7 @@ func (b *bridge) isRetained(m *record.Message) bool {
 	return current != nil && current.Partition == m.Partition && current.Offset == m.Offset
 }
 
-// FindLoop implements mqtt.Config.FindLoop. It does not matter which gateway runs a bridge.
+// FindLoop implements mqtt.Bridges. It does not matter which gateway runs a bridge.
 func (all Bridges) FindLoop(ctx context.Context, address netip.Addr, notice, filter string) string {
 	for _, b := range all {
 		if b.newSource().Loops(ctx, source.Bridge{Address: address, Notice: notice}, filter) {

@@ -87,7 +87,7 @@ func (b *bridge) hasSysState() bool {
 	return strings.HasPrefix(b.LocalStateTopic, mqtt.ConnectionPrefix)
 }
 
-// SysStates implements mqtt.Config.Connections. It returns the state topics under $SYS, which each gateway serves
+// SysStates implements mqtt.Bridges. It returns the state topics under $SYS, which each gateway serves
 // without storing them.
 func (all Bridges) SysStates() map[string]func() string {
 	states := map[string]func() string{}
@@ -129,7 +129,7 @@ func (b *bridge) publishState(ctx context.Context) {
 // storeState publishes to the local state topic, and reports whether the message was committed within writeTimeout.
 func (b *bridge) storeState(state string) bool {
 	var r batch.Record
-	p, err := b.cfg.Router().Map(&packet.Publish{Topic: []byte(b.LocalStateTopic), Payload: []byte(state), QoS: 1, Retain: true}, &r)
+	p, err := b.cfg.Routes.Router().Map(&packet.Publish{Topic: []byte(b.LocalStateTopic), Payload: []byte(state), QoS: 1, Retain: true}, &r)
 	if err != nil {
 		return false
 	}

@@ -13,10 +13,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"cistern/agent"
 	"cistern/agent/admin/bundle"
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/datadir"
 	"cistern/agent/host/privdrop"
 	"cistern/segstore"
 )
@@ -128,7 +128,7 @@ func bundleParts(c *cobra.Command, gateway *gatewayFlags) (name string, parts []
 	return name, append(parts, bundle.Part{Name: "journal.txt", Content: "service log, including earlier runs", Timeout: bundlePartTimeout, Get: bundle.Journal}), nil
 }
 
-// commonParts are the parts that agent.BundleParts provides.
+// commonParts are the parts that bundle.HostParts provides.
 var commonParts = []struct{ name, content string }{
 	{"config.txt", "options that differ from the defaults"},
 	{"system.txt", "versions, clock, memory, free space"},
@@ -193,12 +193,12 @@ func stoppedParts(gateway *gatewayFlags, reason error, progress func(percent int
 	if errors.As(configErr, new(dataError)) {
 		c.Gateway.Data = os.DevNull // the parts that need the directory fail
 	}
-	name = agent.Name(&c.Gateway)
+	name = datadir.Name(&c.Gateway)
 	if errors.Is(reason, context.DeadlineExceeded) {
 		reason = errors.New("the gateway is running but not responding")
 	}
 	add("status.json", "state of the gateway", bundlePartTimeout, func(io.Writer) error { return reason })
-	common := agent.BundleParts(&c, fullVersion())
+	common := bundle.HostParts(&c, fullVersion())
 	common["kernel.txt"] = func(w io.Writer) error { return asRoot(func() error { return bundle.Kernel(w) }) }
 	for _, p := range commonParts {
 		add(p.name, p.content, bundlePartTimeout, common[p.name])

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"cistern/agent"
+	"cistern/agent/check"
 	"cistern/agent/config"
 	"cistern/firmware/board"
 	"cistern/firmware/card"
@@ -102,7 +102,7 @@ func checkForCard(c *cobra.Command, dir, overlay string) (config.Config, map[str
 	if err != nil {
 		return conf, nil, err
 	}
-	warnings, err := agent.Check(conf)
+	warnings, err := check.Config(conf)
 	if err != nil {
 		return conf, nil, usageError("", "%s: %w", dir, err)
 	}

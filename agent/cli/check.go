@@ -69,15 +69,15 @@ func newCheck() *cobra.Command {
 				gateway.config = args[0]
 			}
 		}
-		return check(c, gateway, len(args) > 0 || offline, offline)
+		return runChecks(c, gateway, len(args) > 0 || offline, offline)
 	})
 	c.Flags().BoolVar(&offline, "offline", false, "the file is for another host: check only the file")
 	return c
 }
 
-// check checks the config of a gateway, if it has one, then its records, and then its upstream. With onlyOne it checks
+// runChecks checks the config of a gateway, if it has one, then its records, and then its upstream. With onlyOne it checks
 // either the records or the other two.
-func check(c *cobra.Command, gateway *gatewayFlags, onlyOne, offline bool) error {
+func runChecks(c *cobra.Command, gateway *gatewayFlags, onlyOne, offline bool) error {
 	conf, err := gateway.loadExisting()
 	if !offline && gateway.config != "" { // otherwise the data directory is another gateway's, or only its records are checked
 		conf, err = config.WithCommitted(conf, err)

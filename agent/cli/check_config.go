@@ -8,8 +8,9 @@ import (
 	"io/fs"
 	"strings"
 
-	"cistern/agent"
+	"cistern/agent/check"
 	"cistern/agent/config"
+	"cistern/agent/datadir"
 	"cistern/agent/install/service"
 )
 
@@ -23,7 +24,7 @@ func checkConfig(out io.Writer, file, overlay string, conf config.Config, offlin
 	if conf.Layers().Site != "" {
 		name += " with the site config"
 	}
-	warnings, err := agent.Check(conf)
+	warnings, err := check.Config(conf)
 	if errors.Is(err, fs.ErrPermission) && !offline { // checkStart knows the fix
 		if _, errs := checkStart(file, conf); len(errs) > 0 {
 			return startError(name, errs)
@@ -38,14 +39,14 @@ func checkConfig(out io.Writer, file, overlay string, conf config.Config, offlin
 		if running, errs = checkStart(file, conf); len(errs) > 0 {
 			return startError(name, errs)
 		}
-		effects, err := agent.SideEffects(conf)
+		effects, err := check.SideEffects(conf)
 		if err != nil {
 			effects = []string{"the effect on stored messages is unknown: " + err.Error()}
 		}
 		warnings = append(warnings, effects...)
-		if kind := agent.InMemory(conf.Gateway.Data); kind != "" {
+		if kind := datadir.InMemory(conf.Gateway.Data); kind != "" {
 			warnings = append(warnings, fmt.Sprintf("%s is in memory, on %s: a power cut deletes its records, and the service does not start. %s",
-				conf.Gateway.Data, kind, agent.InMemoryHint))
+				conf.Gateway.Data, kind, datadir.InMemoryHint))
 		}
 	}
 	if err := writeLine(out, "%s is fine", name); err != nil {
@@ -57,13 +58,13 @@ func checkConfig(out io.Writer, file, overlay string, conf config.Config, offlin
 	return printNotes(out, &conf, warnings, running, offline)
 }
 
-// checkStart is agent.CheckStart for the user that will run the gateway with this file.
+// checkStart is check.Start for the user that will run the gateway with this file.
 func checkStart(file string, c config.Config) (running bool, errs []error) {
 	if s := service.ForConfig(file); s != nil {
 		return s.Check(c)
 	}
-	running, errs = agent.CheckStart(c)
-	return running, append(errs, agent.CheckOwner(&c)...)
+	running, errs = check.Start(c)
+	return running, append(errs, check.Owner(&c)...)
 }
 
 // startError returns one error that lists errs, each with its hint.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"cistern/agent"
+	"cistern/agent/check"
 	"cistern/agent/config"
 	"cistern/bridge/drain/preflight"
 	"cistern/gossip/base/human"
@@ -30,7 +30,7 @@ func checkUpstream(c *cobra.Command, conf config.Config) error {
 	fmt.Fprintf(out, "\nTrying the upstream %s\n", strings.Join(conf.Uplink.Addresses(), ", "))
 	ctx, cancel := context.WithTimeout(c.Context(), upstreamTimeout)
 	defer cancel()
-	report, err := agent.TryUpstream(ctx, conf)
+	report, err := check.Upstream(ctx, conf)
 	if err = errors.Join(err, c.Context().Err()); err != nil {
 		return err
 	}

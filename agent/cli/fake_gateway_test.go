@@ -16,7 +16,6 @@ import (
 
 	"cistern/agent/admin"
 	"cistern/agent/api"
-	"cistern/agent/health"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/status"
 	"cistern/gossip/base/await"
@@ -126,7 +125,7 @@ func (f *fakeGateway) Devices(_ context.Context, q api.DeviceQuery) *api.DeviceL
 		all[0].Session = &status.Session{Subscriptions: []status.Subscription{{Filter: "press/\x1b[2J", QoS: 1}}, InFlight: 2, Queued: 1204}
 		all[1].Session, all[2].Session = &status.Session{Incomplete: true}, &status.Session{Unknown: true}
 	}
-	return health.ListDevices(slices.Values(all), f.doc.MQTT.Problems, q)
+	return admin.ListDevices(slices.Values(all), f.doc.MQTT.Problems, q)
 }
 
 // Tail implements admin.Gatherer.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"cistern/agent"
+	"cistern/agent/check"
 	"cistern/agent/config"
 	"cistern/agent/host/listen"
 	"cistern/agent/install/mosquitto"
@@ -128,7 +128,7 @@ func checkImport(text string) error {
 	if err != nil {
 		return err
 	}
-	if _, err := agent.Check(conf); err != nil {
+	if _, err := check.Config(conf); err != nil {
 		return err
 	}
 	// Any process with one of the ports may be Mosquitto: it can run as another user, or behind a container's proxy.

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/agent"
 	"cistern/agent/config"
+	"cistern/agent/datadir"
 	"cistern/gossip/base/leaktest"
 )
 
@@ -41,7 +41,7 @@ func TestMain(m *testing.M) {
 // isolateFromHost keeps a command away from the default ports, and from a gateway that is installed on this host.
 func isolateFromHost() {
 	if os.Getenv(memoryEnv) == "" {
-		agent.InMemory = func(string) string { return "" }
+		datadir.InMemory = func(string) string { return "" }
 	}
 	packagedConfig = cmp.Or(os.Getenv(packagedEnv), "/no-package/cistern.toml")
 	// The sample declares the defaults.

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent"
+	"cistern/agent/check"
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/host/hangup"
@@ -80,7 +81,7 @@ func newRun() *cobra.Command {
 		if err := segstore.CheckFormat(conf.Gateway.Data); err != nil { // before opening the site config, which is in that directory
 			return err
 		}
-		dir, err := siteconfig.Open(conf.Gateway.Data, agent.CheckSiteConfig)
+		dir, err := siteconfig.Open(conf.Gateway.Data, check.SiteConfig)
 		if errors.Is(err, siteconfig.ErrInUse) {
 			err = fmt.Errorf("%s: %w", conf.Gateway.Data, agent.ErrInUse)
 		}
@@ -168,7 +169,7 @@ func (r *reloader) reload() {
 	}
 	next, err := r.dir.Reload()
 	if err == nil {
-		_, err = agent.Check(next) // `cistern status` shows the warnings
+		_, err = check.Config(next) // `cistern status` shows the warnings
 	}
 	if err != nil {
 		for _, line := range strings.Split(err.Error(), "\n") {

@@ -10,9 +10,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"cistern/agent"
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/datadir"
 	"cistern/agent/install/service"
 	"cistern/agent/site"
 	"cistern/agent/site/invite"
@@ -166,13 +166,13 @@ func printUnnamed(out io.Writer, c *config.Config, name, address string) {
 
 // printSiteAddress prints the address that the gateway chooses for its site, unless the config names it.
 func printSiteAddress(out io.Writer, c *config.Config) {
-	_, choice, _ := site.Host(c) // agent.CheckStart reports an error
+	_, choice, _ := site.Host(c) // check.Start reports an error
 	switch {
 	case choice == nil:
 	case len(choice.Others) == 0:
-		writeLine(out, "Other gateways reach %s at %s.", agent.Name(&c.Gateway), choice)
+		writeLine(out, "Other gateways reach %s at %s.", datadir.Name(&c.Gateway), choice)
 	default:
 		writeLine(out, "Other gateways reach %s at %s, not at %s. To change that, set advertise in [site] of %s.",
-			agent.Name(&c.Gateway), choice, strings.Join(choice.Others, ", "), config.OverlayFile)
+			datadir.Name(&c.Gateway), choice, strings.Join(choice.Others, ", "), config.OverlayFile)
 	}
 }

@@ -37,7 +37,7 @@ func (f *namedFile) isSecret() bool {
 }
 
 // mayComeFromMosquitto reports whether the file may have been inherited from Mosquitto. Such files are often
-// world-readable, so loose permissions only cause a warning from agent.Check.
+// world-readable, so loose permissions only cause a warning from check.Config.
 func (f *namedFile) mayComeFromMosquitto() bool {
 	return f.key == "mqtt.password_file" || f.key == "kafka.key_file" || strings.HasPrefix(f.key, "mqtt.listener[")
 }

@@ -5,14 +5,13 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
+	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/agent/fleet"
 	"cistern/agent/health/warn"
 	"cistern/agent/host/process"
-	"cistern/bridge/mqtt"
 	"cistern/bridge/problem"
 	"cistern/gossip/base/invariant"
 	"cistern/segstore/vfs"
@@ -34,31 +33,21 @@ func (r *Reporter) Status() *api.Document {
 		Violations: invariant.All(),
 		Incidents:  r.cfg.Incidents.All(),
 	}
-	if servers := r.cfg.Servers(); servers != nil {
-		d.MQTT, d.Bridges = r.mqttStatus(servers), servers.Bridges()
-		d.Gateway.WebUI = servers.WebUI
-	}
-	if address := r.config.Kafka.Address; address != "" {
-		d.Kafka = &api.Kafka{Address: address, Clients: r.cfg.Kafka.Clients()}
-	}
+	r.cfg.Servers.Describe(d)
+	r.describeWebUI(d)
 	for _, err := range r.cfg.Credentials.Problems() {
 		d.MQTT.Problems = append(d.MQTT.Problems, problem.Problem{Kind: problem.FileInvalid, Reason: err.Error()})
 	}
 	d.MQTT.ReceivedPerSecond = r.received.update(now, d.Received())
-	if r.cfg.Site == nil {
-		r.cfg.DescribeUplink(d)
-		d.OpenError = r.cfg.OpenError()
-	} else {
-		r.cfg.Site.Describe(d, r.cfg.DescribeUplink)
-	}
+	r.describeSite(d)
 	d.CountLost()
 	stored, drained := d.Counts()
 	d.Traffic = api.Traffic{Stored: r.stored.Update(now, stored), Drained: r.drained.Update(now, drained)}
-	d.AuditError = r.cfg.AuditError()
+	d.AuditError = r.cfg.Audit.Problem()
 	d.Board = r.describeBoard()
-	d.SiteConfig, d.Downlink = r.cfg.SiteConfig(), r.cfg.Downlink()
+	d.SiteConfig, d.Downlink = r.cfg.Rollouts.Describe(), r.cfg.Downlink.Status()
 	d.Storage.Forecast = r.forecast(d)
-	offline, _ := r.Roster.Missing(0)
+	offline, _ := r.cfg.Roster.Missing(0)
 	d.MQTT.DevicesOffline = int64(offline)
 	d.Health = r.health.Update(r.facts(d))
 	d.Complete()
@@ -67,13 +56,63 @@ func (r *Reporter) Status() *api.Document {
 	return d
 }
 
+func (r *Reporter) describeWebUI(d *api.Document) {
+	if !r.IsServing() {
+		return // the admin server may not have its address yet
+	}
+	d.Gateway.WebUI = r.cfg.Admin.URL()
+	if guard := r.cfg.Admin.Auth; guard != nil {
+		d.MQTT.Problems = append(d.MQTT.Problems, guard.Problems(r.config.Status.HTTP, time.Now())...)
+	}
+}
+
+// describeSite adds the site, its streams and the uplink to d.
+func (r *Reporter) describeSite(d *api.Document) {
+	isChanging := r.cfg.Rollouts.IsChanging() // read first, since a change that ends meanwhile explains the differences too
+	r.cfg.Site.Describe(d, r.cfg.Uplink.Describe)
+	if d.Site == nil {
+		return
+	}
+	if isChanging {
+		d.Site.ConfigDiffs = []string{}
+	}
+	d.Site.UsersUnsigned, d.Site.UsersIgnored = r.cfg.Users.Unsigned()
+}
+
 // facts returns the input of the warnings.
 func (r *Reporter) facts(d *api.Document) *warn.Facts {
-	f := r.cfg.Facts()
-	f.Document, f.Roster = d, r.Roster
-	f.DiskFull = r.isFull(&d.Storage)
+	f := &warn.Facts{
+		Document:     d,
+		Roster:       r.cfg.Roster,
+		InMemory:     r.cfg.InMemory,
+		InContainer:  r.cfg.InContainer,
+		DiskFull:     r.isFull(&d.Storage),
+		SmallPackets: r.cfg.Uplink.DropsLargePackets(),
+		AwaitsSite:   r.cfg.Site.IsCatchingUp(),
+		Refusal:      r.cfg.Rollouts.Refusal(),
+		ConfigFaults: ConfigFaults(r.config),
+	}
+	f.WebUIError, _ = r.webUIError.Load().(string)
 	f.ReportError, _ = r.Reports.rejection.Load().(string)
+	r.cfg.Servers.AddFacts(f)
 	return f
+}
+
+// documentsTimeout limits the wait for the status of the other gateways.
+const documentsTimeout = 2 * time.Second
+
+// Documents returns the status of this gateway, and of the others that respond in time.
+func (r *Reporter) Documents(ctx context.Context) []*api.Document {
+	ctx, cancel := context.WithTimeout(ctx, documentsTimeout)
+	defer cancel()
+	all := []*api.Document{r.Status()}
+	others := all[0].Site.Names(func(m *api.Member) bool { return !m.Self && m.State == api.MemberAlive })
+	for _, reply := range api.Ask(r.cfg.Site, others, func(c *api.Client) (*api.Document, error) { return c.Status(ctx) }) {
+		if reply.Err == nil && reply.Response != nil {
+			all = append(all, reply.Response)
+		}
+	}
+	return all
 }
 
 func (r *Reporter) storageStatus() api.Storage {
@@ -89,49 +128,22 @@ func (r *Reporter) storageStatus() api.Storage {
 	return s
 }
 
-// mqttStatus returns the status of the MQTT server.
-func (r *Reporter) mqttStatus(servers *Servers) api.MQTT {
-	out, server := api.MQTT{Listeners: []api.Listener{}}, servers.MQTT
-	clients := server.ClientsByListener()
-	for i, addr := range server.Addrs() {
-		out.Listeners = append(out.Listeners, api.Listener{Address: addr.String(), Anonymous: r.config.MQTT.Listeners[i].Anonymous, Clients: clients[addr.String()]})
-	}
-	out.Clients, out.Problems, out.RejectedStored = int64(server.Connections()), server.Problems(), servers.RejectedStored
-	if r.config.Kafka.Address != "" {
-		out.Problems = append(out.Problems, r.cfg.Kafka.Warnings()...)
-	}
-	if servers.WebAuth != nil {
-		out.Problems = append(out.Problems, servers.WebAuth.Problems(r.config.Status.HTTP, time.Now())...)
-	}
-	for prefix, sum := range map[string]*int64{
-		"cistern_mqtt_received_total": &out.Received, "cistern_mqtt_acked_total": &out.Acked, "cistern_mqtt_rejected_total": &out.Rejected,
-		"cistern_mqtt_qos0_dropped_total": &out.Lost, mqtt.ConnectsRejected: &out.ConnectsRejected,
-	} {
-		for _, name := range r.cfg.Metrics.ListMetricNames() { // there is one for each label value
-			if strings.HasPrefix(name, prefix) {
-				*sum += int64(r.cfg.Metrics.GetOrCreateCounter(name).Get())
-			}
-		}
-	}
-	return out
-}
-
 // Devices implements admin.Gatherer.
 func (r *Reporter) Devices(ctx context.Context, q api.DeviceQuery) *api.DeviceList {
-	switch servers := r.cfg.Servers(); {
-	case servers == nil:
-		return ListDevices(slices.Values(r.Roster.Offline()), nil, q)
+	switch server := r.cfg.Servers.MQTT(); {
+	case server == nil:
+		return admin.ListDevices(slices.Values(r.cfg.Roster.Offline()), nil, q)
 	case q.Client != "":
-		return ListDevices(slices.Values(servers.MQTT.DeviceDetails(ctx, q.Client)), servers.MQTT.Problems(), q)
+		return admin.ListDevices(slices.Values(server.DeviceDetails(ctx, q.Client)), server.Problems(), q)
 	default:
-		return ListDevices(servers.MQTT.Devices(), servers.MQTT.Problems(), q)
+		return admin.ListDevices(server.Devices(), server.Problems(), q)
 	}
 }
 
 // reportID returns api.Report.ID. Names are unique within a site, so a member with a new disk keeps its row
 // upstream.
 func (c *Config) reportID() string {
-	if c.Site != nil && c.Site.ID() != "" {
+	if c.Site.ID() != "" {
 		return ShortID(c.Site.ID())
 	}
 	return c.InstanceID

@@ -25,7 +25,7 @@ func (r *Reporter) saveIncidents() {
 		if x.Kind == incident.MessagesMissed {
 			return x.Seconds >= warn.NoteTTL.Seconds()
 		}
-		return x.Kind != incident.DiskDamage || r.cfg.Site != nil
+		return x.Kind != incident.DiskDamage || !r.cfg.Site.IsStandalone()
 	})
 	if len(persistent) == len(r.storedIncidents()) {
 		return
@@ -35,8 +35,8 @@ func (r *Reporter) saveIncidents() {
 	}
 }
 
-// DismissIncidents clears the warnings about incidents that may have lost something. Any error comes from the journal.
-func (r *Reporter) DismissIncidents() error {
+// dismissIncidents clears the warnings about incidents that may have lost something. Any error comes from the journal.
+func (r *Reporter) dismissIncidents() error {
 	r.savingIncidents.Lock()
 	defer r.savingIncidents.Unlock()
 	r.cfg.Incidents.Dismiss(incident.DiskDamage, incident.StateLost, incident.MessagesMissed)

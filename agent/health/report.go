@@ -4,10 +4,11 @@
 // board's LED (board.go). [Reports] sends a summary upstream and keeps the site's history for the web UI.
 // It also exchanges the roster of devices with the site's other gateways (roster.go).
 //
-// The package only reads from the other components.
+// The package only reads from the other components, unless an operator dismisses warnings (dismiss.go).
 package health
 
 import (
+	"context"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -15,18 +16,20 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
-	"cistern/agent/admin/basicauth"
+	"cistern/agent/admin"
+	"cistern/agent/admin/audit"
+	"cistern/agent/admin/webui"
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/health/warn"
 	"cistern/agent/host/clock"
 	"cistern/agent/part"
 	"cistern/bridge/auth/certs"
+	"cistern/bridge/auth/users"
+	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
-	"cistern/bridge/kafka/broker"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/roster"
-	"cistern/bridge/status"
 	"cistern/firmware/board"
 	"cistern/firmware/hardware"
 	"cistern/gossip/base/incident"
@@ -38,23 +41,24 @@ import (
 
 // Config configures a Reporter.
 type Config struct {
-	Facts      func() *warn.Facts // returns those that the Reporter does not gather itself
-	Incidents  *incident.Recorder
-	OpenError  func() string // see api.Document
-	AuditError func() string // see api.Document
-
 	File       *config.Config // the gateway's configuration
 	Version    string
 	InstanceID string    // identifies this data directory on this host
 	Started    time.Time // when the process started
 	Health     *warn.Health
+	Incidents  *incident.Recorder
 	Metrics    *metrics.Set
 	Logger     *slog.Logger
 
-	Clock    *clock.Clock
-	Board    *board.Board
-	DataDisk hardware.Disk // holds the data directory
+	// The host.
+	Clock       *clock.Clock
+	Board       *board.Board
+	DataDisk    hardware.Disk // holds the data directory
+	InMemory    string        // see warn.Facts
+	InContainer bool          // see warn.Facts
+	Packaged    bool          // the gateway runs as the service of the Debian package
 
+	// The journal.
 	Store             *segstore.Store
 	Records           *ingest.Accumulator // appends the history to Store
 	DiskQuota         *quota.Disk
@@ -62,42 +66,58 @@ type Config struct {
 	WriteBudget       int64          // bytes per day; 0 for no limit
 	WriteBudgetReason string
 
-	Site           Site                // nil for a standalone gateway
-	DescribeUplink func(*api.Document) // see uplink.Upstream.Describe
-	FlushUplink    func()              // see uplink.Upstream.Flush
-	Poster         drain.Poster        // nil without an uplink
-	Credentials    *certs.CredentialSet
-	Kafka          *broker.Server  // may be nil without a listener for Kafka clients
-	Servers        func() *Servers // nil until devices can connect
-
-	SiteConfig func() *api.SiteConfigState // returns nil if there is no site config
-	Downlink   func() *status.Downlink
-
-	Packaged bool // the gateway runs as the service of the Debian package
+	// The other parts.
+	Site        Site
+	Uplink      Uplink
+	Poster      drain.Poster // nil without an uplink
+	Rollouts    Rollouts
+	Servers     Servers
+	Roster      *roster.Roster
+	Users       *users.Store
+	Credentials *certs.CredentialSet
+	Downlink    *downlink.Downlink
+	Audit       *audit.Log
+	Admin       *admin.Server
 }
 
-// Site is the gateway's site. See site.Site, which implements it, for documentation.
+// Site is implemented by site.Site, where the methods are documented.
 type Site interface {
 	api.Gateways
 	ID() string
+	IsStandalone() bool
+	IsCatchingUp() bool
 	Agreed() *metadata.Image
 	Members() []api.Member
 	Describe(d *api.Document, addStreams func(*api.Document))
+	CheckMajority() error
+	DismissLosses(context.Context) error
 }
 
-// Servers are the components that run while devices can connect.
-type Servers struct {
-	MQTT           *mqtt.Server
-	WebUI          string           // see api.Gateway.WebUI
-	WebAuth        *basicauth.Guard // for the web UI; nil if it requires no authentication
-	Bridges        func() []api.Bridge
-	RejectedStored int64 // messages in metadata.RejectedStream
+// Uplink is implemented by uplink.Upstream.
+type Uplink interface {
+	Describe(*api.Document)
+	DropsLargePackets() bool
+	Flush()
+	Dismiss() error
+}
+
+// Rollouts is implemented by rollout.SiteConfig.
+type Rollouts interface {
+	Describe() *api.SiteConfigState
+	IsChanging() bool
+	Refusal() string
+}
+
+// Servers is implemented by servers.Servers.
+type Servers interface {
+	MQTT() *mqtt.Server
+	Describe(*api.Document)
+	AddFacts(*warn.Facts)
 }
 
 // Reporter builds a gateway's status. It is safe for concurrent use.
 type Reporter struct {
 	Reports *Reports
-	Roster  *roster.Roster // the MQTT server must record its clients here
 
 	cfg             Config
 	config          *config.Config
@@ -107,6 +127,7 @@ type Reporter struct {
 	received        rateMeter                 // messages from devices and bridges
 	stored, drained CadenceMeter              // see api.Traffic
 	forecaster      forecaster
+	webUIError      atomic.Value // a string
 
 	polling         sync.Mutex
 	savingIncidents sync.Mutex
@@ -114,7 +135,7 @@ type Reporter struct {
 
 // New returns a Reporter.
 func New(c Config) *Reporter {
-	r := &Reporter{cfg: c, config: c.File, store: c.Store, health: c.Health, Roster: roster.New(c.File.Gateway.Name)}
+	r := &Reporter{cfg: c, config: c.File, store: c.Store, health: c.Health}
 	r.Reports = newReports(&r.cfg, r.Status)
 	return r
 }
@@ -124,7 +145,7 @@ func (r *Reporter) Start(start part.StartFunc) {
 	r.cfg.Incidents.Restore(r.storedIncidents())
 	start(part.Reports, r.Reports.run)
 	start(part.Board, r.inspectBoard)
-	if r.cfg.Site != nil {
+	if !r.cfg.Site.IsStandalone() {
 		start(part.Roster, r.syncRoster)
 	}
 }
@@ -136,10 +157,23 @@ func (r *Reporter) Poll() {
 	defer r.polling.Unlock()
 	r.saveIncidents()
 	d := r.Status()
-	r.Roster.Poll(d.Received())
+	r.cfg.Roster.Poll(d.Received())
 	r.cfg.Board.Show(patternOf(d.Health))
 	r.Reports.check(d)
 }
 
-// IsDrainStopped reports whether the drain of any partition was stopped in the latest status.
-func (r *Reporter) IsDrainStopped() bool { return r.health.HasOwn(api.DrainStopped) }
+// IsServing reports whether the gateway has finished waiting for its site.
+func (r *Reporter) IsServing() bool { return r.cfg.Servers.MQTT() != nil }
+
+// SetWebUIError records why the gateway runs without its web UI.
+func (r *Reporter) SetWebUIError(reason string) { r.webUIError.Store(reason) }
+
+// HandleRequests registers the handlers for the reporter's admin requests with server.
+func (r *Reporter) HandleRequests(server *admin.Server) {
+	server.ReportEvery = r.Reports.Interval()
+	server.WebUI = webui.Handler(r.Reports)
+	server.WebUIWithoutDevices = webui.Handler(r.Reports.WithoutDevices())
+	api.GetRoster.Handle(server, r.rosterSnapshot)
+	api.Dismiss.Handle(server, r.Dismiss)
+	api.DismissLocal.Handle(server, r.dismissLocal)
+}

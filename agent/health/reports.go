@@ -111,7 +111,7 @@ func (r *Reports) run(ctx context.Context) error {
 		r.report(ctx, every)
 	}
 	if !r.skipLast.Load() {
-		r.cfg.FlushUplink() // the last report must say whether records stay behind
+		r.cfg.Uplink.Flush() // the last report must say whether records stay behind
 		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastReportTimeout)
 		defer cancel()
 		r.report(last, 0)
@@ -311,9 +311,6 @@ const removedTombstones = 2
 
 // trackMembers schedules tombstones for the gateways that have left the site since the last call.
 func (r *Reports) trackMembers() {
-	if r.cfg.Site == nil {
-		return
-	}
 	image := r.cfg.Site.Agreed()
 	if _, isMember := image.Member(r.cfg.File.Gateway.Name); !isMember {
 		return

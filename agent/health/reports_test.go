@@ -25,6 +25,11 @@ import (
 	"cistern/segstore/ingest"
 )
 
+type standaloneSite struct{ Site }
+
+func (standaloneSite) ID() string         { return "" }
+func (standaloneSite) IsStandalone() bool { return true }
+
 // newReporter returns the reporter of a gateway with only a journal.
 func newReporter(t *testing.T) *Reporter {
 	t.Helper()
@@ -36,7 +41,7 @@ func newReporter(t *testing.T) *Reporter {
 	}
 	records := ingest.New(ingest.Config{Store: store})
 	t.Cleanup(func() { records.Close(); store.Close() })
-	return New(Config{Incidents: new(incident.Recorder), File: &c, Store: store, Records: records, Metrics: metrics.NewSet()})
+	return New(Config{Incidents: new(incident.Recorder), File: &c, Site: standaloneSite{}, Store: store, Records: records, Metrics: metrics.NewSet()})
 }
 
 // TestSendsFor checks that the first gateway with an uplink sends the reports of gateways without one.

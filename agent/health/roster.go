@@ -42,10 +42,10 @@ func (r *Reporter) syncRoster(ctx context.Context) error {
 		}
 	}
 	defer closeExcept(nil)
-	for retry.Sleep(ctx, r.Roster.SyncInterval()) == nil {
+	for retry.Sleep(ctx, r.cfg.Roster.SyncInterval()) == nil {
 		site := api.Site{Members: r.cfg.Site.Members()}
 		running := site.Names(func(m *api.Member) bool { return !m.Self && !m.IsDead() && m.State != api.MemberLeft })
-		r.Roster.SetRunning(func(gateway string) bool { return slices.Contains(running, gateway) })
+		r.cfg.Roster.SetRunning(func(gateway string) bool { return slices.Contains(running, gateway) })
 		closeExcept(running)
 		var asking sync.WaitGroup
 		for _, gateway := range running {
@@ -67,7 +67,7 @@ func (r *Reporter) syncRoster(ctx context.Context) error {
 }
 
 func (r *Reporter) mergeRosterOf(ctx context.Context, gateway string, p *rosterPeer) error {
-	ctx, cancel := context.WithTimeout(ctx, r.Roster.SyncInterval())
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.Roster.SyncInterval())
 	defer cancel()
 	if p.client == nil {
 		client, err := r.cfg.Site.Client(gateway)
@@ -76,7 +76,7 @@ func (r *Reporter) mergeRosterOf(ctx context.Context, gateway string, p *rosterP
 		}
 		p.client, p.release = client, client.KeepConnection()
 	}
-	known := r.Roster.Known(gateway)
+	known := r.cfg.Roster.Known(gateway)
 	request, err := json.Marshal(known)
 	if err != nil {
 		return err
@@ -89,15 +89,15 @@ func (r *Reporter) mergeRosterOf(ctx context.Context, gateway string, p *rosterP
 	if err := json.Unmarshal(response, &snapshot); err != nil {
 		return err
 	}
-	r.Roster.Merge(gateway, known, snapshot)
+	r.cfg.Roster.Merge(gateway, known, snapshot)
 	return nil
 }
 
-// RosterSnapshot handles api.GetRoster.
-func (r *Reporter) RosterSnapshot(_ context.Context, request []byte) ([]byte, error) {
+// rosterSnapshot handles api.GetRoster.
+func (r *Reporter) rosterSnapshot(_ context.Context, request []byte) ([]byte, error) {
 	var known roster.Version
 	if err := json.Unmarshal(request, &known); err != nil {
 		return nil, err
 	}
-	return json.Marshal(r.Roster.Snapshot(known))
+	return json.Marshal(r.cfg.Roster.Snapshot(known))
 }

@@ -48,10 +48,8 @@ func (r *Reports) view(ctx context.Context, hidesDevices bool) fleet.View {
 			g.Report = g.Report.WithoutDevices()
 		}
 	}
-	members, formed := []api.Member{{Name: self.Name, Self: true}}, false
-	if s := r.cfg.Site; s != nil {
-		members, formed = s.Members(), s.ID() != ""
-	}
+	members := r.cfg.Site.Members()
+	formed := r.cfg.Site.ID() != ""
 	v := fleet.NewView(now, self.Site, fleet.Members(self.Site, members, formed, reported))
 	v.Gateway = self.Name
 	for i := range v.Problems {

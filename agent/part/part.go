@@ -1,4 +1,4 @@
-// Package part lists the long-running parts of an agent, and defines the order in which they shut down.
+// Package part runs the long-running parts of an agent, and defines the order in which they shut down.
 //
 // A shutdown first cancels the parts that bring in new work, without waiting for them. It then stops one [Stage] after
 // another. Within a stage, parts stop one at a time, in the reverse order of their start.
@@ -78,17 +78,11 @@ var (
 type ID struct {
 	name        string
 	stage       Stage
-	cancelEarly bool
+	cancelEarly bool // as soon as the shutdown begins, ahead of its stage
 }
 
 // String returns the part's name for logs and errors.
 func (id ID) String() string { return id.name }
-
-// Stage returns the stage in which the agent waits for the part to stop.
-func (id ID) Stage() Stage { return id.stage }
-
-// CancelEarly reports whether the part is canceled as soon as the shutdown begins, ahead of its stage.
-func (id ID) CancelEarly() bool { return id.cancelEarly }
 
 // StartFunc starts a part. run must not return before its context is canceled, unless the part has failed.
 type StartFunc func(id ID, run func(context.Context) error)

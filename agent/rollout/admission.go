@@ -41,9 +41,9 @@ func (s *SiteConfig) enforceAdmission() error {
 	return nil
 }
 
-// Refusal returns why this process admits no clients, or "". s may be nil.
+// Refusal returns why this process admits no clients, or "".
 func (s *SiteConfig) Refusal() string {
-	if s == nil || s.admits.Load() == nil || s.admitsClients() {
+	if s.admits.Load() == nil || s.admitsClients() {
 		return ""
 	}
 	site, _ := s.site()

@@ -34,7 +34,7 @@ func (s *SiteConfig) observe(ctx context.Context, site *configdata.Site, d *conf
 		return flow, err
 	}
 	if d.Derived != nil { // it came via the upstream, so nobody has seen a preview
-		if effects := s.gateway.SideEffects(&next); len(effects) > 0 {
+		if effects := s.gateway.Preview.SideEffects(&next); len(effects) > 0 {
 			return flow, errors.New(strings.Join(effects, " ") + " If that is intended, add --force")
 		}
 	}
@@ -94,7 +94,7 @@ func (s *SiteConfig) commitBlocker(ctx context.Context, site *configdata.Site, d
 			s.health.Before.ReadsCommands = true
 		}
 	}
-	reason = s.health.Missing(time.Now(), s.gateway.Documents(ctx), s.gateway.Config.Uplink.Linger)
+	reason = s.health.Missing(time.Now(), s.gateway.monitor.Documents(ctx), s.gateway.Config.Uplink.Linger)
 	return reason, s.health.watching
 }
 

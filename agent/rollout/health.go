@@ -56,12 +56,12 @@ type Flow struct {
 
 // Observe measures the site's current traffic. It takes a few seconds.
 func (g *Gateway) Observe(ctx context.Context) Flow {
-	first := siteState(g.Documents(ctx))
+	first := siteState(g.monitor.Documents(ctx))
 	flow := first.flow()
 	if flow.Traffic.Stored != api.Sporadic && flow.Traffic.Drained != api.Sporadic || retry.Sleep(ctx, probeTime) != nil {
 		return flow
 	}
-	second := siteState(g.Documents(ctx))
+	second := siteState(g.monitor.Documents(ctx))
 	flow = second.flow()
 	stored, drained := second.grownSince(first.partitions())
 	if stored {
@@ -78,11 +78,11 @@ func (g *Gateway) Observe(ctx context.Context) Flow {
 // while other topics are still flowing. It also returns one for an unusable Kafka topic, because a rollback would
 // not undo what was stored for that topic.
 func (g *Gateway) checkTopics(ctx context.Context, next *config.Config) error {
-	if err := g.CheckNewTopics(ctx, next); err != nil {
+	if err := g.Preview.CheckNewTopics(ctx, next); err != nil {
 		return fault.Conflict.Errorf("%w. Check the spelling. To store its records until the topic is ready, add --force", err)
 	}
 	var lost []string
-	for topic, stream := range g.RecentTopics(ctx) {
+	for topic, stream := range g.Preview.RecentTopics(ctx) {
 		// A Kafka client may have written the record, bypassing the routes.
 		if g.Config.DrainedStreamOf(topic) == stream && next.DrainedStreamOf(topic) == "" {
 			lost = append(lost, topic)

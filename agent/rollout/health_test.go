@@ -95,18 +95,18 @@ func TestHealthCheck(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				began, now := time.Now(), test.before
-				g := &Gateway{Documents: func(context.Context) []*api.Document {
+				g := &Gateway{monitor: oneGateway(func() *api.Document {
 					d := busyGateway(int64(time.Since(began).Seconds()))
 					if now != nil {
 						now(d, &d.Streams[0].Partitions[0])
 					}
-					return []*api.Document{d}
-				}}
+					return d
+				})}
 				h, forced := &HealthCheck{Before: g.Observe(t.Context())}, new(HealthCheck)
 				now, h.Before.ChangesACL = test.after, test.changesACL
 				var got string
 				for range 30 {
-					if got = h.Missing(time.Now(), g.Documents(t.Context()), test.linger); got == "" {
+					if got = h.Missing(time.Now(), g.monitor.Documents(t.Context()), test.linger); got == "" {
 						break
 					}
 					time.Sleep(time.Second)
@@ -114,10 +114,16 @@ func TestHealthCheck(t *testing.T) {
 				if (got == "") != (test.want == "") || !strings.Contains(got, test.want) {
 					t.Errorf("got %q, want %q", got, test.want)
 				}
-				if got := forced.Missing(time.Now(), g.Documents(t.Context()), test.linger); got != "" {
+				if got := forced.Missing(time.Now(), g.monitor.Documents(t.Context()), test.linger); got != "" {
 					t.Errorf("with --force: got %q, want nothing missing", got)
 				}
 			})
 		})
 	}
 }
+
+// oneGateway is a Monitor that returns the status of a single gateway.
+type oneGateway func() *api.Document
+
+func (oneGateway) IsServing() bool                             { return true }
+func (g oneGateway) Documents(context.Context) []*api.Document { return []*api.Document{g()} }

@@ -14,28 +14,50 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
 )
 
-// Gateway is the part of a gateway that a rollout needs.
+// Gateway holds the parts of a gateway that a rollout needs.
 type Gateway struct {
-	Config      *config.Config
-	StoreFailed func() bool                             // a full disk does not count, since the change may be the fix for it
-	Site        Site                                    // nil for a standalone gateway
-	Stream      func(name string) metadata.StreamConfig // the configuration in effect; zero if there is no such stream
-	Listening   func() bool                             // whether it accepts device connections
-	Logger      *slog.Logger
+	Config  *config.Config
+	Store   *segstore.Store
+	Site    Site
+	Preview Preview
+	Time    Timekeeper
+	Audit   AuditLog
+	Logger  *slog.Logger
 
-	Now            func() (now time.Time, known bool)
-	Documents      func(context.Context) []*api.Document       // the status of this gateway and of the others that respond in time
-	RecentTopics   func(context.Context) map[string]string     // see tail.Source.RecentTopics
-	CheckNewTopics func(context.Context, *config.Config) error // see uplink.Upstream.CheckNewTopics
-	SideEffects    func(*config.Config) []string               // see agent.SideEffects
-	Audit          func(audit.Record)                          // adds a record to the audit log
+	monitor Monitor // see SiteConfig.Watch
+}
+
+// Preview tells what a config would do to a running gateway. It is implemented by check.Preview.
+type Preview interface {
+	RecentTopics(context.Context) map[string]string
+	CheckNewTopics(ctx context.Context, next *config.Config) error
+	SideEffects(next *config.Config) []string
+}
+
+// Monitor tells how the gateways are doing. It is implemented by health.Reporter.
+type Monitor interface {
+	IsServing() bool
+	Documents(context.Context) []*api.Document
+}
+
+// Timekeeper is implemented by clock.Timekeeper.
+type Timekeeper interface {
+	ReliableTime() (now time.Time, known bool)
+}
+
+// AuditLog is implemented by audit.Log.
+type AuditLog interface {
+	Add(audit.Record)
 }
 
 // Site is a gateway's site. See site.Site, which implements it, for the documentation of its methods.
 type Site interface {
 	ID() string
+	IsOutside() bool
+	Stream(name string) (metadata.StreamConfig, bool)
 	Alive() []string
 	NeedsSiteConfig() bool
 	Agreed() *metadata.Image
@@ -49,7 +71,7 @@ type Site interface {
 // state is a gateway's state during a rollout.
 type state struct {
 	listening   bool // for devices
-	hasSite     bool
+	needsSite   bool
 	site        *metadata.Image
 	node        metadata.NodeID
 	incarnation uint64 // from the site; 0 before the gateway is registered
@@ -57,11 +79,13 @@ type state struct {
 }
 
 func (g *Gateway) state() *state {
-	t := &state{listening: g.Listening(), storeFailed: g.StoreFailed()}
-	if s := g.Site; s != nil {
-		t.hasSite, t.site = true, s.Agreed() // the metadata from its last shutdown would still show this gateway as in sync
-		t.node, t.incarnation = s.Registration()
+	t := &state{
+		listening:   g.monitor.IsServing(),
+		storeFailed: g.Store.Stats().Failed, // a full disk does not count, since the change may be the fix for it
+		needsSite:   true,
+		site:        g.Site.Agreed(), // the metadata from its last shutdown would still show this gateway as in sync
 	}
+	t.node, t.incarnation = g.Site.Registration()
 	return t
 }
 
@@ -73,7 +97,7 @@ func (s *state) missing() (missing []string) {
 	if s.storeFailed {
 		missing = append(missing, "its disk has failed")
 	}
-	if s.hasSite {
+	if s.needsSite {
 		missing = append(missing, s.missingSiteConditions()...)
 	}
 	return missing

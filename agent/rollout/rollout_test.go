@@ -17,7 +17,7 @@ func healthyState() *state {
 	site.Streams["mqtt"] = &metadata.StreamState{Partitions: []metadata.PartitionState{
 		{Replicas: all, ISR: all, Leader: 2}, {Replicas: all, ISR: all, Leader: 3}, {Replicas: []metadata.NodeID{2, 3}, ISR: []metadata.NodeID{2}, Leader: 2},
 	}}
-	return &state{listening: true, hasSite: true, site: site, node: 1, incarnation: 7}
+	return &state{listening: true, needsSite: true, site: site, node: 1, incarnation: 7}
 }
 
 func TestMissingDuringRollout(t *testing.T) {
@@ -27,9 +27,9 @@ func TestMissingDuringRollout(t *testing.T) {
 		want   string // substring of the missing conditions; "" if there are none
 	}{
 		"good":                           {func(*state) {}, ""},
-		"without a site":                 {func(t *state) { t.hasSite, t.site, t.node, t.incarnation = false, nil, 0, 0 }, ""},
+		"without a site":                 {func(t *state) { t.needsSite, t.site, t.node, t.incarnation = false, nil, 0, 0 }, ""},
 		"no listener":                    {func(t *state) { t.listening = false }, "does not listen"},
-		"without a site and no listener": {func(t *state) { t.hasSite, t.site, t.listening = false, nil, false }, "does not listen"},
+		"without a site and no listener": {func(t *state) { t.needsSite, t.site, t.listening = false, nil, false }, "does not listen"},
 		"not registered":                 {func(t *state) { t.incarnation = 0 }, "not registered"},
 		"removed":                        {func(t *state) { delete(t.site.Members, 1) }, "not registered"},
 		"old metadata":                   {func(t *state) { t.incarnation = 8 }, "not registered"},

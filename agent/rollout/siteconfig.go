@@ -81,6 +81,10 @@ func OpenSiteConfig(g Gateway, dir *siteconfig.Dir, open func(table.Config) *tab
 	return s
 }
 
+// Watch gives the health check its input. The monitor comes later because it also reports on rollouts. Call Watch
+// before Run.
+func (s *SiteConfig) Watch(m Monitor) { s.gateway.monitor = m }
+
 // choose implements table.Config.Choose. An operator's document is only replaced by a newer one from an
 // operator. Any other document is never run, but shows that the site has a config: see checkAdmission.
 func (s *SiteConfig) choose(key string, old, new []byte) table.Choice {
@@ -104,28 +108,19 @@ func (s *SiteConfig) choose(key string, old, new []byte) table.Choice {
 	return table.Keep
 }
 
-// siteID returns the site's ID. It is "" for a standalone gateway and for one that has not joined yet.
-func (s *SiteConfig) siteID() string {
-	if s.gateway.Site == nil {
-		return ""
-	}
-	return s.gateway.Site.ID()
-}
-
 // site returns the contents of the table. ok is false until this gateway knows its site.
 func (s *SiteConfig) site() (site *configdata.Site, ok bool) {
 	site = &configdata.Site{Reports: map[string]configdata.Report{}, Alive: []string{s.gateway.Config.Gateway.Name}}
-	if s.gateway.Site != nil {
-		if site.ID = s.siteID(); site.ID == "" {
-			return site, false
-		}
-		for _, name := range s.gateway.Site.Alive() {
-			if s.isMember(name) && name != s.gateway.Config.Gateway.Name {
-				site.Alive = append(site.Alive, name)
-			}
-		}
-		slices.Sort(site.Alive)
+	if s.gateway.Site.IsOutside() {
+		return site, false
 	}
+	site.ID = s.gateway.Site.ID()
+	for _, name := range s.gateway.Site.Alive() {
+		if s.isMember(name) && name != s.gateway.Config.Gateway.Name {
+			site.Alive = append(site.Alive, name)
+		}
+	}
+	slices.Sort(site.Alive)
 	// The reports are read first, so that the documents that they refer to have arrived.
 	for key, value := range s.table.Range(keyReport) {
 		var r configdata.Report
@@ -148,7 +143,7 @@ func (s *SiteConfig) site() (site *configdata.Site, ok bool) {
 	if own := s.dir.State().Current; site.Committed == nil && own.HasOptions() {
 		site.Inherited = own.WithoutContent()
 	}
-	if s.gateway.Site != nil && s.gateway.Site.NeedsSiteConfig() {
+	if s.gateway.Site.NeedsSiteConfig() {
 		site.LacksInherited = cmp.Or(site.Committed, site.Inherited) == nil && s.unverifiedCommitted() == nil
 	}
 	if p := site.Proposed; p.IsNewer(site.Committed) && !p.Continues(site.Committed) {
@@ -162,7 +157,7 @@ func (s *SiteConfig) site() (site *configdata.Site, ok bool) {
 
 // isMember returns false for gateways that were removed from the site, whose reports remain in the table.
 func (s *SiteConfig) isMember(name string) bool {
-	if s.gateway.Site == nil || name == s.gateway.Config.Gateway.Name {
+	if name == s.gateway.Config.Gateway.Name {
 		return true
 	}
 	_, ok := s.gateway.Site.Image().Member(name)
@@ -184,7 +179,7 @@ func (s *SiteConfig) document(key string) *configdata.Document {
 
 // verify returns an error unless d is for this site and comes from one of its operators.
 func (s *SiteConfig) verify(d *configdata.Document) error {
-	if d.Site != s.siteID() {
+	if d.Site != s.gateway.Site.ID() {
 		return errors.New("this site config is for another site")
 	}
 	if err := siteconfig.Verify(d, s.operators); err != nil || d.Derived == nil {
@@ -268,7 +263,7 @@ func (s *SiteConfig) step(ctx context.Context) (idle bool, err error) {
 func (s *SiteConfig) missing() string {
 	t := s.gateway.state()
 	if candidate := s.dir.State().Candidate; candidate != nil && candidate.Committed {
-		t.hasSite = false // it may be alone or far behind, and a rollback would lock its clients out
+		t.needsSite = false // it may be alone or far behind, and a rollback would lock its clients out
 	}
 	missing := t.missing()
 	if len(missing) == 0 && time.Since(s.started) < s.settle {
@@ -310,7 +305,7 @@ func (s *SiteConfig) rollBack(d *configdata.Document, reason string) error {
 }
 
 func (s *SiteConfig) auditRollback(d *configdata.Document) {
-	s.gateway.Audit(audit.Record{Via: audit.ViaGateway, Who: "gateway", Action: "config.rollback", Details: auditDetails{Revision: d.Revision}, Result: audit.OK})
+	s.gateway.Audit.Add(audit.Record{Via: audit.ViaGateway, Who: "gateway", Action: "config.rollback", Details: auditDetails{Revision: d.Revision}, Result: audit.OK})
 }
 
 // apply makes the gateway reload its configuration or restart.
@@ -385,7 +380,7 @@ func (s *SiteConfig) alterStreams(ctx context.Context) {
 	if len(s.altered) == 0 {
 		return
 	}
-	if s.gateway.Site == nil || time.Since(s.committedAt) > alterTimeout {
+	if time.Since(s.committedAt) > alterTimeout {
 		s.altered = nil
 		return
 	}
@@ -407,9 +402,9 @@ func (s *SiteConfig) alterStreams(ctx context.Context) {
 }
 
 // IsChanging reports whether the site's stream configs may still differ from this gateway's, which is the
-// case during a rollout and until alterStreams has applied them. s may be nil.
+// case during a rollout and until alterStreams has applied them.
 func (s *SiteConfig) IsChanging() bool {
-	return s != nil && (s.dir.State().Candidate != nil || s.altering.Load())
+	return s.dir.State().Candidate != nil || s.altering.Load()
 }
 
 // check returns an error if this gateway or its site can't use a document.
@@ -423,7 +418,7 @@ func (s *SiteConfig) check(d *configdata.Document) error {
 		return fault.Invalid.Errorf("downlink.topic can't be changed via the upstream: a mistake would cut the site off")
 	}
 	for name, options := range siteconfig.Streams(d) {
-		was := s.gateway.Stream(name)
+		was, _ := s.gateway.Site.Stream(name)
 		if was.Partitions == 0 {
 			continue // a new stream
 		}
@@ -437,9 +432,6 @@ func (s *SiteConfig) check(d *configdata.Document) error {
 			if missing := missingOptions(options, was, c); missing != "" {
 				return fault.Invalid.Errorf("the stream %s exists with options that the change would reset: to keep them, also set %s", name, missing)
 			}
-		}
-		if s.gateway.Site == nil {
-			continue
 		}
 		c.Partitions = was.Partitions
 		if err := s.gateway.Site.CheckStream(c); err != nil {
@@ -473,12 +465,8 @@ func missingOptions(options map[string]any, was, next metadata.StreamConfig) str
 	return strings.Join(missing, " ")
 }
 
-// Describe returns the state of the site config for the status document, or nil if there is none. s may be
-// nil.
+// Describe returns the state of the site config for the status document, or nil if there is none.
 func (s *SiteConfig) Describe() *api.SiteConfigState {
-	if s == nil {
-		return nil
-	}
 	state := s.dir.State()
 	d := state.InEffect()
 	out := &api.SiteConfigState{RollingOut: state.Candidate != nil, Rejected: state.Rejected, Ignored: s.dir.Ignored()}
@@ -490,7 +478,7 @@ func (s *SiteConfig) Describe() *api.SiteConfigState {
 	}
 	if d != nil {
 		out.Revision = d.Revision
-		isFromBeforeSite := s.siteID() != "" && d.Site != s.siteID()
+		isFromBeforeSite := s.gateway.Site.ID() != "" && d.Site != s.gateway.Site.ID()
 		out.Inherited = isFromBeforeSite && d.HasOptions() && d.Revision > 0
 	}
 	return out
@@ -545,7 +533,7 @@ func (s *SiteConfig) validate(_ context.Context, d configdata.Document) (api.Val
 	if err != nil {
 		return api.Validation{}, err
 	}
-	return api.Validation{SideEffects: s.gateway.SideEffects(&next)}, nil
+	return api.Validation{SideEffects: s.gateway.Preview.SideEffects(&next)}, nil
 }
 
 // complete fills in the file contents that a request omitted.
@@ -636,10 +624,8 @@ func (s *SiteConfig) put(ctx context.Context, key string, d *configdata.Document
 
 // putWithQuorum writes an operator's change to the table. It fails immediately if the site has no majority.
 func (s *SiteConfig) putWithQuorum(ctx context.Context, key string, value []byte) error {
-	if s.gateway.Site != nil {
-		if err := s.gateway.Site.CheckMajority(); err != nil {
-			return err
-		}
+	if err := s.gateway.Site.CheckMajority(); err != nil {
+		return err
 	}
 	return s.table.Put(ctx, key, value)
 }
@@ -695,15 +681,4 @@ func (s *SiteConfig) cancel(ctx context.Context, c configdata.Cancellation) erro
 		return err
 	}
 	return s.putWithQuorum(ctx, keyCanceled, value)
-}
-
-// Revision returns the revision of the committed site config, or 0 if there is none. s may be nil.
-func (s *SiteConfig) Revision() int64 {
-	if s == nil {
-		return 0
-	}
-	if current := s.dir.State().Current; current != nil {
-		return current.Revision
-	}
-	return 0
 }

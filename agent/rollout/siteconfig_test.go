@@ -20,6 +20,7 @@ import (
 type singleNodeSite struct{ Site }
 
 func (singleNodeSite) ID() string             { return "a site" }
+func (singleNodeSite) IsOutside() bool        { return false }
 func (singleNodeSite) Alive() []string        { return nil }
 func (singleNodeSite) NeedsSiteConfig() bool  { return false }
 func (singleNodeSite) Image() *metadata.Image { return metadata.NewImage() }
@@ -42,7 +43,7 @@ func TestOnlyOperatorsChangeSiteConfig(t *testing.T) {
 	s := OpenSiteConfig(Gateway{Config: &c, Site: singleNodeSite{}}, dir, tableOpener(t))
 
 	document := func(revision int64, committed bool, text string, signed bool) *configdata.Document {
-		d := &configdata.Document{Site: s.siteID(), Revision: revision, Committed: committed, Timeout: time.Hour, Text: text}
+		d := &configdata.Document{Site: s.gateway.Site.ID(), Revision: revision, Committed: committed, Timeout: time.Hour, Text: text}
 		if signed {
 			d.Sign(key)
 		}
@@ -164,7 +165,7 @@ func TestAdmissionAfterRecovery(t *testing.T) {
 	await.NoError(t, s.table.Put(await.Context(t), keyReport+c.Gateway.Name, report))
 	await.NoError(t, s.AwaitCaughtUp(await.Context(t)))
 	await.NoError(t, dir.Commit(&configdata.Document{Site: d.Site, Revision: 2}))
-	err = s.propose(await.Context(t), &configdata.Document{Site: s.siteID(), Revision: 1}, true)
+	err = s.propose(await.Context(t), &configdata.Document{Site: s.gateway.Site.ID(), Revision: 1}, true)
 	if err == nil || !strings.Contains(err.Error(), "revision 3 from before") {
 		t.Errorf("a change that is based on the earlier document: got %v, want a rejection", err)
 	}

@@ -14,6 +14,7 @@ import (
 	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
+	"cistern/bridge/downlink"
 	"cistern/gossip/base/human"
 	"cistern/gossip/transport/sitekey"
 )
@@ -32,15 +33,23 @@ type rejection struct {
 // maxChangeAge limits how long the upstream can hold back a change.
 const maxChangeAge = 30 * 24 * time.Hour
 
-// HandleChangeRequest starts the rollout of a sealed change request and returns its [configdata.Outcome] as JSON. An
+// Respond implements downlink.Config.HandleRequest.
+func (s *SiteConfig) Respond(ctx context.Context, topic string, payload []byte) ([]byte, error) {
+	if topic != downlink.RequestPrefix+siteconfig.ChangeRequestTopic {
+		return nil, errors.New("the gateway knows no such request")
+	}
+	return s.handleChangeRequest(ctx, payload)
+}
+
+// handleChangeRequest starts the rollout of a sealed change request and returns its [configdata.Outcome] as JSON. An
 // error gives the reason for rejecting the request. A repeated request has no effect.
-func (s *SiteConfig) HandleChangeRequest(ctx context.Context, sealed []byte) ([]byte, error) {
+func (s *SiteConfig) handleChangeRequest(ctx context.Context, sealed []byte) ([]byte, error) {
 	record := audit.Record{Via: audit.ViaUpstream, Who: audit.Anonymous, Action: "config.propose", Result: audit.Denied}
 	defer func() {
 		if record.Result == audit.Failed && ctx.Err() != nil {
 			record.Result = audit.Started // the gateway is stopping, and the request will be redelivered
 		}
-		s.gateway.Audit(record)
+		s.gateway.Audit.Add(record)
 	}()
 	o, by, err := s.open(sealed)
 	if err != nil {
@@ -69,7 +78,7 @@ func (s *SiteConfig) HandleChangeRequest(ctx context.Context, sealed []byte) ([]
 	}
 	// A request from the future is not stored as rejected, because its revision would block all changes until
 	// that time.
-	if now, known := s.gateway.Now(); known && operator.CheckRevision(uint64(o.Revision), now) != nil {
+	if now, known := s.gateway.Time.ReliableTime(); known && operator.CheckRevision(uint64(o.Revision), now) != nil {
 		return nil, errors.New("it was signed in the future: correct the workstation's clock")
 	}
 	var before Flow
@@ -126,7 +135,7 @@ func (s *SiteConfig) lastRejection() (r rejection) {
 // derive returns the document to propose for a request, or the reason to reject it. If an earlier change is
 // still being rolled out, the document includes both.
 func (s *SiteConfig) derive(site *configdata.Site, o *siteconfig.ChangeRequest) (*configdata.Document, error) {
-	if now, known := s.gateway.Now(); known && now.Sub(time.Unix(o.Revision, 0)) > maxChangeAge {
+	if now, known := s.gateway.Time.ReliableTime(); known && now.Sub(time.Unix(o.Revision, 0)) > maxChangeAge {
 		return nil, fmt.Errorf("it was signed more than %s ago: send it again", human.Age(maxChangeAge))
 	}
 	hasInherited := site.Inherited != nil || site.LacksInherited
@@ -205,7 +214,7 @@ func (s *SiteConfig) decide(ctx context.Context, site *configdata.Site, candidat
 // not stored. It returns err.
 func (s *SiteConfig) auditOutcome(action string, d *configdata.Document, err error) error {
 	if err == nil {
-		s.gateway.Audit(audit.Record{Via: audit.ViaGateway, Who: "health check", Action: action, Details: auditDetails{Revision: d.Revision}, Result: audit.OK})
+		s.gateway.Audit.Add(audit.Record{Via: audit.ViaGateway, Who: "health check", Action: action, Details: auditDetails{Revision: d.Revision}, Result: audit.OK})
 	}
 	return err
 }

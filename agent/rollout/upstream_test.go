@@ -43,11 +43,16 @@ func newRemoteSite(t *testing.T) *remoteSite {
 	dir, err := siteconfig.Open(t.TempDir(), func(config.Config) error { return nil })
 	await.NoError(t, err)
 	g := Gateway{Config: &c, Site: singleNodeSite{}, Logger: slog.New(slog.DiscardHandler),
-		CheckNewTopics: func(context.Context, *config.Config) error { return nil }, SideEffects: func(*config.Config) []string { return nil },
-		Now: func() (time.Time, bool) { return s.now, true }, Documents: func(context.Context) []*api.Document { return []*api.Document{s.status} }, RecentTopics: func(context.Context) map[string]string { return nil }, Audit: func(r audit.Record) { s.audited = append(s.audited, r) }}
+		Preview: s, Time: s, Audit: s, monitor: oneGateway(func() *api.Document { return s.status })}
 	s.SiteConfig = OpenSiteConfig(g, dir, tableOpener(t))
 	return s
 }
+
+func (*remoteSite) CheckNewTopics(context.Context, *config.Config) error { return nil }
+func (*remoteSite) SideEffects(*config.Config) []string                  { return nil }
+func (*remoteSite) RecentTopics(context.Context) map[string]string       { return nil }
+func (s *remoteSite) ReliableTime() (time.Time, bool)                    { return s.now, true }
+func (s *remoteSite) Add(r audit.Record)                                 { s.audited = append(s.audited, r) }
 
 // request returns a request that sets one option, dated the given number of seconds from now.
 func (s *remoteSite) request(seconds int64, key, value string) *siteconfig.ChangeRequest {
@@ -65,7 +70,7 @@ func (s *remoteSite) seal(o *siteconfig.ChangeRequest, by *operator.Key, k sitek
 // expect sends the site a request. want is a substring of the response or error.
 func (s *remoteSite) expect(sealed []byte, want string) {
 	s.t.Helper()
-	response, err := s.HandleChangeRequest(await.Context(s.t), sealed)
+	response, err := s.handleChangeRequest(await.Context(s.t), sealed)
 	if got := fmt.Sprint(string(response), err); !strings.Contains(got, want) {
 		s.t.Fatalf("got %s, want %s", got, want)
 	}
@@ -193,7 +198,7 @@ func TestStolenGatewayCannotTamperWithChange(t *testing.T) {
 	t.Parallel()
 	s, ctx := newRemoteSite(t), await.Context(t)
 	signed := func(revision int64, committed bool, text string) *configdata.Document {
-		d := &configdata.Document{Site: s.siteID(), Revision: revision, Committed: committed, Timeout: time.Hour, Text: text}
+		d := &configdata.Document{Site: s.gateway.Site.ID(), Revision: revision, Committed: committed, Timeout: time.Hour, Text: text}
 		d.Sign(s.anna)
 		return d
 	}
@@ -205,7 +210,7 @@ func TestStolenGatewayCannotTamperWithChange(t *testing.T) {
 	o := s.request(2, "log.level", "warn")
 	s.seal(o, s.anna, s.siteKey)
 	derive := func(from *configdata.Document, change func(*configdata.Document)) *configdata.Document {
-		d, err := o.Derive(s.siteID(), from)
+		d, err := o.Derive(s.gateway.Site.ID(), from)
 		await.NoError(t, err)
 		if change != nil {
 			change(d)

@@ -78,7 +78,7 @@ const addressBookInterval = 5 * time.Second
 
 // maintainAddressBook keeps the address book up to date. It returns process.ErrRestart if the gateway has to move to
 // another address.
-func (s *Site) maintainAddressBook(ctx context.Context) error {
+func (s *ReplicatedSite) maintainAddressBook(ctx context.Context) error {
 	seen, unwatch := s.Gossip.Watch()
 	defer unwatch()
 	tick := retry.NewTicker(addressBookInterval)
@@ -99,7 +99,7 @@ func (s *Site) maintainAddressBook(ctx context.Context) error {
 }
 
 // updateAddressBook adds reachable gateways, drops removed ones, and writes the file if anything has changed.
-func (s *Site) updateAddressBook() {
+func (s *ReplicatedSite) updateAddressBook() {
 	before, image := s.addressBook.Load(), s.Image()
 	next := AddressBook{Key: s.fingerprint, Gateways: map[string]string{}}
 	if s.IsOutside() {
@@ -129,7 +129,7 @@ func (s *Site) updateAddressBook() {
 // mustChangeAddress reports whether this gateway has lost its address or can reach no other gateway, and would now
 // choose a better address. At boot a tunnel or modem may come up before the wired interface, and DHCP may
 // change an address.
-func (s *Site) mustChangeAddress() bool {
+func (s *ReplicatedSite) mustChangeAddress() bool {
 	if s.choice == nil || s.numReachable() > 1 && gossip.IsLocal(s.choice.Addr) {
 		return false
 	}
@@ -145,6 +145,6 @@ func (s *Site) mustChangeAddress() bool {
 }
 
 // numReachable returns the number of gateways that gossip reaches, including this one.
-func (s *Site) numReachable() int {
+func (s *ReplicatedSite) numReachable() int {
 	return len(slices.DeleteFunc(s.Gossip.Members(), func(m gossip.Member) bool { return !m.State.Present() }))
 }

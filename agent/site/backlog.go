@@ -5,7 +5,6 @@ import (
 
 	"cistern/agent/config"
 	"cistern/gossip/base/incident"
-	"cistern/gossip/controller/standalone"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 )
@@ -27,7 +26,7 @@ func IsBridgesOnly(c *config.Config, store *segstore.Store) bool {
 }
 
 // openBacklogPolicy sets the policy with which the gateway starts.
-func (s *Site) openBacklogPolicy() {
+func (s *Core) openBacklogPolicy() {
 	policy := savedPolicy(s.store)
 	wasBuffering := slices.ContainsFunc(s.config.Streams, func(c metadata.StreamConfig) bool {
 		stored, ok := s.store.Stream(c.Name)
@@ -38,31 +37,30 @@ func (s *Site) openBacklogPolicy() {
 		policy = metadata.BacklogUndecided
 	}
 	s.backlog.Store(policy)
-	if !s.cfg.MayRollBack {
+	if s.cfg.SiteConfig.State().Candidate == nil { // the config can't be rolled back
 		s.decideBacklog(false)
 	}
 }
 
-func (s *Site) backlogPolicy() metadata.BacklogPolicy {
+func (s *Core) backlogPolicy() metadata.BacklogPolicy {
 	return s.backlog.Load().(metadata.BacklogPolicy)
 }
 
 // UpdateBacklogPolicy must be called every few seconds, except while the config may be rolled back. Until it admits
 // clients, a new gateway may have the site's old records but not yet its bridges.
-func (s *Site) UpdateBacklogPolicy(admitsClients bool) {
-	before := s.backlogPolicy()
+func (s *ReplicatedSite) UpdateBacklogPolicy(admitsClients bool) {
+	s.updateBacklogPolicy(admitsClients)
+}
+
+func (s *Core) updateBacklogPolicy(admitsClients bool) {
 	hasHadNoBridge := savedPolicy(s.store) == metadata.BacklogUndecided && !IsBridgesOnly(s.config, s.store)
 	protectsOwn := hasHadNoBridge && admitsClients && s.hasExcessBacklog()
 	inherits := membersWith(s.Image(), metadata.BacklogKept) > 0 // the policy has to outlive the disks that have it
 	s.decideBacklog(protectsOwn || inherits)
-	if s.IsStandalone() && s.backlogPolicy() != before {
-		// As on a site, registering applies the stream configs again. After an error, the backlog stays.
-		_ = s.Replicas.Registered(standalone.Node, standalone.Incarnation)
-	}
 }
 
 // decideBacklog sets and saves the policy for a committed config.
-func (s *Site) decideBacklog(mustKeep bool) {
+func (s *Core) decideBacklog(mustKeep bool) {
 	var policy metadata.BacklogPolicy
 	switch {
 	case mustKeep || s.config.Uplink.Upstream() != config.UpstreamNone:
@@ -86,8 +84,8 @@ func (s *Site) decideBacklog(mustKeep bool) {
 }
 
 // hasExcessBacklog reports whether waiving the backlog would delete records at once, or soon for lack of space.
-func (s *Site) hasExcessBacklog() bool {
-	if s.cfg.IsDiskLow != nil && s.cfg.IsDiskLow() {
+func (s *Core) hasExcessBacklog() bool {
+	if s.cfg.DiskQuota.IsLow() {
 		return true
 	}
 	return slices.ContainsFunc(s.store.Logs(), func(log *segstore.Log) bool {
@@ -106,12 +104,9 @@ func membersWith(image *metadata.Image, policy metadata.BacklogPolicy) (n int) {
 }
 
 // needsBacklog reports whether records have to be kept for an upstream.
-func (s *Site) needsBacklog() bool {
+func (s *Core) needsBacklog() bool {
 	if s.backlogPolicy() != metadata.BacklogWaived {
 		return true
-	}
-	if s.IsStandalone() {
-		return false
 	}
 	image := s.Image()
 	return membersWith(image, metadata.BacklogWaived) < len(image.Members)

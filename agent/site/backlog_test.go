@@ -36,8 +36,8 @@ func TestBacklogPolicy(t *testing.T) {
 				}
 				store, err := segstore.Open(segstore.Config{Dir: dir, MaxBytes: 16 << 20, Logger: logger})
 				await.NoError(t, err)
-				s, err := Open(Config{Dir: Dir{Config: &c, Store: store, Logger: logger}, MayRollBack: start.mayRollBack,
-					IsDiskLow: func() bool { return start.isDiskLow }})
+				gateway := fakeGateway{isDiskLow: start.isDiskLow, mayRollBack: start.mayRollBack}
+				s, err := Open(Config{Dir: Dir{Config: &c, Store: store, Logger: logger}, SiteConfig: gateway, DiskQuota: gateway})
 				await.NoError(t, err)
 				check := func(when string, want bool) {
 					if stream, _ := store.Stream(metadata.DefaultStream); stream.Drains() != want {

@@ -10,14 +10,11 @@ import (
 
 // WhileAssigned calls run whenever the site assigns a bridge to this gateway, until ctx is
 // canceled. The context passed to run is canceled when the assignment ends.
-func (s *Site) WhileAssigned(ctx context.Context, bridge string, run func(context.Context) error) error {
+func (s *ReplicatedSite) WhileAssigned(ctx context.Context, bridge string, run func(context.Context) error) error {
 	changed, cancel := s.Quorum.Watch()
 	defer cancel()
-	var gossiped <-chan struct{} // see isAssigned
-	if !s.IsStandalone() {
-		gossiped, cancel = s.Gossip.Watch()
-		defer cancel()
-	}
+	gossiped, cancel := s.Gossip.Watch() // see isAssigned
+	defer cancel()
 	for ctx.Err() == nil {
 		assigned := s.isAssigned(bridge)
 		unchanged, stop := context.WithCancel(ctx)
@@ -51,10 +48,7 @@ func (s *Site) WhileAssigned(ctx context.Context, bridge string, run func(contex
 
 // isAssigned reports whether the site assigns a bridge to this gateway. Without a majority the others may have
 // moved it, and two gateways would keep disconnecting each other at the broker.
-func (s *Site) isAssigned(bridge string) bool {
-	if s.IsStandalone() {
-		return true
-	}
+func (s *ReplicatedSite) isAssigned(bridge string) bool {
 	node, ok := s.Quorum.Image().Bridges[bridge]
 	self, _ := s.Replicas.Self()
 	isCurrent := s.seesMajority() && !s.isLeftBehind()
@@ -63,8 +57,8 @@ func (s *Site) isAssigned(bridge string) bool {
 
 // confirmAssignment waits until the quorum agrees that this gateway has a bridge, since the local metadata is stale
 // after a network partition. It returns false if ctx is canceled first.
-func (s *Site) confirmAssignment(ctx context.Context, bridge string) bool {
-	for !s.IsStandalone() && s.TakeBridge(ctx, bridge, s.name) != nil {
+func (s *ReplicatedSite) confirmAssignment(ctx context.Context, bridge string) bool {
+	for s.TakeBridge(ctx, bridge, s.name) != nil {
 		if retry.Sleep(ctx, checkInterval) != nil {
 			return false
 		}
@@ -72,8 +66,8 @@ func (s *Site) confirmAssignment(ctx context.Context, bridge string) bool {
 	return true
 }
 
-// GatewayOf returns the name of the gateway that runs a bridge, or "" if none does or the gateway is standalone.
-func (s *Site) GatewayOf(bridge string) string {
+// GatewayOf returns the name of the gateway that runs a bridge, or "" if none does.
+func (s *ReplicatedSite) GatewayOf(bridge string) string {
 	image := s.Quorum.Image()
 	if n, ok := image.Bridges[bridge]; ok && !image.Members[n].Fenced && s.seesMajority() {
 		return image.NameOf(n)
@@ -83,7 +77,7 @@ func (s *Site) GatewayOf(bridge string) string {
 
 // TakeBridge moves a bridge from the named gateway to this one. It returns [metadata.ErrNotAllowed] if the bridge is no
 // longer there or would move to an evacuated gateway, and otherwise the errors of Propose.
-func (s *Site) TakeBridge(ctx context.Context, bridge, from string) error {
+func (s *ReplicatedSite) TakeBridge(ctx context.Context, bridge, from string) error {
 	self, _ := s.Replicas.Self()
 	if from != s.name && s.Image().Members[self].Evacuated {
 		return metadata.ErrNotAllowed

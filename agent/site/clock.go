@@ -14,13 +14,13 @@ import (
 const clockTimeout = time.Second
 
 // BootAt implements clock.Site.
-func (s *Site) BootAt(name string) (int64, bool) {
+func (s *ReplicatedSite) BootAt(name string) (int64, bool) {
 	c, ok := s.Image().Clocks[name]
 	return c.BootAt, ok && c.Base == ""
 }
 
 // PutBoot implements clock.Site.
-func (s *Site) PutBoot(ctx context.Context, name, base string, at int64) error {
+func (s *ReplicatedSite) PutBoot(ctx context.Context, name, base string, at int64) error {
 	if image := s.Image(); base != "" && image.ClockOf(name).Base == image.ClockOf(base).Base {
 		return nil // the site already knows how far apart they are
 	}
@@ -33,7 +33,7 @@ func (s *Site) PutBoot(ctx context.Context, name, base string, at int64) error {
 }
 
 // PeerBoots implements clock.Site.
-func (s *Site) PeerBoots(ctx context.Context, uptime func() time.Duration) (all []clock.PeerBoot) {
+func (s *ReplicatedSite) PeerBoots(ctx context.Context, uptime func() time.Duration) (all []clock.PeerBoot) {
 	ctx, cancel := context.WithTimeout(ctx, clockTimeout)
 	defer cancel()
 	var names []string
@@ -53,14 +53,14 @@ func (s *Site) PeerBoots(ctx context.Context, uptime func() time.Duration) (all 
 }
 
 // LastArrival implements clock.Site.
-func (s *Site) LastArrival() time.Time {
+func (s *ReplicatedSite) LastArrival() time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.lastArrival
 }
 
 // noteArrivals updates LastArrival after a metadata change.
-func (s *Site) noteArrivals(before, image *metadata.Image) {
+func (s *ReplicatedSite) noteArrivals(before, image *metadata.Image) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for id, m := range image.Members {

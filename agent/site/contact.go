@@ -35,7 +35,7 @@ func (c *contact) wasDisconnected(since time.Time) bool {
 
 // seesMajority reports whether gossip reaches a majority of the site's voters. Gossip detects a network
 // partition earlier than Raft.
-func (s *Site) seesMajority() bool {
+func (s *ReplicatedSite) seesMajority() bool {
 	_, voters := s.Voters()
 	alive := slices.DeleteFunc(s.Gossip.Members(), func(m gossip.Member) bool {
 		return m.State != gossip.Alive || !slices.Contains(voters, m.Name)
@@ -43,12 +43,14 @@ func (s *Site) seesMajority() bool {
 	return 2*len(alive) > len(voters)
 }
 
-// WasDisconnected implements mqtt.Config.WasDisconnected.
-func (s *Site) WasDisconnected(since time.Time) bool { return s.contact.wasDisconnected(since) }
+// WasDisconnected implements mqtt.Site.
+func (s *ReplicatedSite) WasDisconnected(since time.Time) bool {
+	return s.contact.wasDisconnected(since)
+}
 
 // anyNeedsSiteConfig reports whether a gateway of the site has a site config or waits for one. It asks
 // gossip, because a site config from before the site is in none of its tables.
-func (s *Site) anyNeedsSiteConfig() bool {
+func (s *ReplicatedSite) anyNeedsSiteConfig() bool {
 	for _, m := range s.Gossip.Members() {
 		_, isMember := s.Image().Member(m.Name)
 		isJoining := m.State == gossip.Alive && (m.Meta.SiteID == "" || m.Meta.SiteID == s.ID())
@@ -60,10 +62,7 @@ func (s *Site) anyNeedsSiteConfig() bool {
 }
 
 // Alive returns the names of the gateways that gossip considers alive or suspect, including this one.
-func (s *Site) Alive() (names []string) {
-	if s.IsStandalone() {
-		return []string{s.name}
-	}
+func (s *ReplicatedSite) Alive() (names []string) {
 	for _, m := range s.Gossip.Members() {
 		if m.State == gossip.Alive || m.State == gossip.Suspect {
 			names = append(names, m.Name)

@@ -179,7 +179,7 @@ func (d *Dir) forgetPreviousName() error {
 }
 
 // claimLogs orphans any logs that don't belong to the site.
-func (s *Site) claimLogs() (err error) {
+func (s *ReplicatedSite) claimLogs() (err error) {
 	state, id, name := s.store.State(), s.ID(), s.name
 	if s.owner, err = loadOwner(state); err != nil {
 		return err
@@ -207,7 +207,7 @@ func (s *Site) claimLogs() (err error) {
 
 // checkOwner checks that the logs belong to the site with this ID. If they belong to another site, it returns
 // process.ErrRestart, and the next start orphans them before any component uses them.
-func (s *Site) checkOwner(id string) error {
+func (s *ReplicatedSite) checkOwner(id string) error {
 	switch s.owner.Site {
 	case id:
 		return nil
@@ -220,7 +220,7 @@ func (s *Site) checkOwner(id string) error {
 }
 
 // restartWithoutLogs arranges for the next start to orphan the logs, and returns process.ErrRestart.
-func (s *Site) restartWithoutLogs() error {
+func (s *ReplicatedSite) restartWithoutLogs() error {
 	o, err := loadOwner(s.store.State())
 	if err == nil {
 		o.Gateway = ""
@@ -238,17 +238,17 @@ func (d *Dir) storeName(o *logOwner) string {
 	return name
 }
 
-// caughtUpKey is the state key for the store ID of the logs that SetCaughtUp was last called for.
+// caughtUpKey is the state key for the store ID of the logs that setCaughtUp was last called for.
 const caughtUpKey = "site/caught-up"
 
-// HasCaughtUp reports whether SetCaughtUp was ever called for the gateway's current logs.
-func (s *Site) HasCaughtUp() bool {
+// hasCaughtUp reports whether setCaughtUp was ever called for the gateway's current logs.
+func (s *ReplicatedSite) hasCaughtUp() bool {
 	return string(s.store.State().Get(caughtUpKey)) == s.cfg.storeName(&s.owner)
 }
 
-// SetCaughtUp records that the logs have the site's users and its site config, and decides
+// setCaughtUp records that the logs have the site's users and its site config, and decides
 // NeedsSiteConfig. Errors come from [segstore.State.PutSync] and [gossip.Membership.UpdateMeta].
-func (s *Site) SetCaughtUp() error {
+func (s *ReplicatedSite) setCaughtUp() error {
 	logs := []byte(s.cfg.storeName(&s.owner))
 	if s.anyNeedsSiteConfig() {
 		if err := s.store.State().PutSync(needsConfigKey, logs); err != nil {
@@ -266,7 +266,7 @@ const needsConfigKey = "site/needs-config"
 
 // NeedsSiteConfig reports whether any gateway had a site config, or waited for one, when this gateway joined.
 // Those that join later don't count, or each of them could close a site that has no site config.
-func (s *Site) NeedsSiteConfig() bool {
+func (s *ReplicatedSite) NeedsSiteConfig() bool {
 	return string(s.store.State().Get(needsConfigKey)) == s.cfg.storeName(&s.owner)
 }
 

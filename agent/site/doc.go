@@ -1,12 +1,12 @@
 // Package site makes a gateway a member of its site, and tracks which site its logs belong to.
 //
-// [Open] creates the site port, gossip, quorum, replicas and forwarder (site.go). While they run, the [Site]
-// registers the gateway and applies each metadata change to its replicas (duties.go). It reports peer, link
-// and disk failures to the other gateways (peers.go, links.go). It also executes admin requests
-// (requests.go), and describes the site for the status (status.go).
+// Every gateway has a [Core]: the metadata, the replicas and the forwarder. [Open] adds one of two implementations of
+// [Membership], so that the rest of the gateway need not ask which it is:
 //
-// A gateway without a [site] section is standalone (standalone.go). It has the same replicas and forwarder,
-// but no site port, gossip or Raft.
+//   - A [ReplicatedSite] has the site port, gossip and Raft (replicated.go). It registers the gateway and applies each
+//     metadata change to the replicas (duties.go). It reports peer, link and disk failures to the other gateways
+//     (peers.go, links.go), executes admin requests (requests.go), and describes the site (status.go).
+//   - A gateway without a [site] section is standalone (standalone.go).
 //
 // A [Dir] orphans the logs of a previous site. It can also be used while the gateway is stopped.
 package site

@@ -4,10 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"sync"
 	"time"
 
+	"cistern/agent/admin/audit"
+	"cistern/agent/api"
 	"cistern/gossip"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -21,7 +24,7 @@ const checkInterval = time.Second
 
 // run registers this gateway with its site, applies each metadata change to the replicas, creates missing
 // streams, and publishes the gateway's state through gossip.
-func (s *Site) run(ctx context.Context) error {
+func (s *ReplicatedSite) run(ctx context.Context) error {
 	changed, cancel := s.Quorum.Watch()
 	defer cancel()
 	register := make(chan struct{}, 1)
@@ -62,14 +65,12 @@ func (s *Site) run(ctx context.Context) error {
 }
 
 // apply passes a metadata change on to this gateway's components.
-func (s *Site) apply(before, image *metadata.Image) {
+func (s *ReplicatedSite) apply(before, image *metadata.Image) {
 	s.noteArrivals(before, image)
 	s.applyToReplicas(image)
 	s.dropFenced(before, image) // after Apply, so that the aborted requests are retried on the new leader
-	s.cfg.OnChange(before, image)
-	was, known := before.Member(s.name)
-	if now, _ := image.Member(s.name); known && !was.Evacuated && now.Evacuated {
-		s.cfg.OnEvacuated()
+	for _, notify := range s.subscribers {
+		notify(before, image)
 	}
 	if image != before {
 		s.saveCursors(before)
@@ -77,10 +78,10 @@ func (s *Site) apply(before, image *metadata.Image) {
 	}
 }
 
-// reportJoins calls OnJoined for each gateway that has become a member since before, or has replaced one. The
+// reportJoins adds an audit record for each gateway that has become a member since before, or has replaced one. The
 // Raft leader reports it, because an intruder would not report itself. So does the new gateway, because the
 // leader may fail at that moment.
-func (s *Site) reportJoins(before, image *metadata.Image) {
+func (s *ReplicatedSite) reportJoins(before, image *metadata.Image) {
 	if image.Index <= s.lastStop.Index {
 		return // Raft is replaying its log after a restart
 	}
@@ -92,14 +93,15 @@ func (s *Site) reportJoins(before, image *metadata.Image) {
 	for id, m := range image.Members {
 		isNew := before.Members[id].StoreID != m.StoreID
 		if isNew && (leads || m.StoreID == ownStore) {
-			s.cfg.OnJoined(m)
+			from, _, _ := net.SplitHostPort(m.Address)
+			s.cfg.Audit.Add(audit.Record{Via: audit.ViaSitePort, Who: "gateway " + m.Name, From: from, Action: "site.join", Result: audit.OK})
 		}
 	}
 }
 
 // saveCursors saves the drain cursors that have changed since before. It reads them from the metadata that
 // the replicas have applied.
-func (s *Site) saveCursors(before *metadata.Image) {
+func (s *ReplicatedSite) saveCursors(before *metadata.Image) {
 	s.savingCursors.Lock()
 	defer s.savingCursors.Unlock()
 	if image := s.Replicas.Image(); !s.isReplayed(image) {
@@ -109,30 +111,13 @@ func (s *Site) saveCursors(before *metadata.Image) {
 
 // isReplayed reports whether image is an old one that Raft passes through after a restart. Its cursors must not
 // replace the saved ones: if the logs were orphaned then, their records would be sent under other producer IDs.
-func (s *Site) isReplayed(image *metadata.Image) bool {
+func (s *ReplicatedSite) isReplayed(image *metadata.Image) bool {
 	return s.isFirstRegistration() && image.Index < s.lastStop.Index
 }
 
-// applyToReplicas applies the metadata to the replicas. If a replica can't be stored locally, it records the
-// error and logs it once.
-func (s *Site) applyToReplicas(image *metadata.Image) {
-	err := s.Replicas.Apply(image)
-	reason := ""
-	if err != nil {
-		reason = err.Error()
-	}
-	if s.replicaError.Swap(reason) != reason && err != nil {
-		s.log.Error("a replica can't be stored here", "error", err)
-	}
-}
-
-// ReplicaError returns the reason that a replica can't be stored or opened locally, or "" if there is no such
-// replica.
-func (s *Site) ReplicaError() string { return s.replicaError.Load().(string) }
-
 // dropFenced aborts requests to and from gateways that were just fenced, which would otherwise have to time
 // out.
-func (s *Site) dropFenced(before, image *metadata.Image) {
+func (s *ReplicatedSite) dropFenced(before, image *metadata.Image) {
 	for id, was := range before.Members {
 		m, ok := image.Members[id]
 		newlyFenced := !was.Fenced && (!ok || m.Fenced)
@@ -152,7 +137,7 @@ func (s *Site) dropFenced(before, image *metadata.Image) {
 // The incarnation increases with each start and each recovery of a failed journal, because after either,
 // other gateways may have records that this one lacks. It has a random component, because a disk that was
 // restored from an older image repeats its start count.
-func (s *Site) storeIdentity() (r registration, ready bool) {
+func (s *ReplicatedSite) storeIdentity() (r registration, ready bool) {
 	stats := s.store.Stats()
 	r.storeID = s.cfg.storeName(&s.owner)
 	r.storeIncarnation = s.store.Incarnation()*metadata.StartStep + s.random<<4 + uint64(stats.Failures) + s.skipped.Load()
@@ -162,7 +147,7 @@ func (s *Site) storeIdentity() (r registration, ready bool) {
 // skipIncarnations raises the store incarnation above the last one in the site's metadata if this disk was
 // restored from an older image. If the member is not fenced, another gateway is running from a copy of this
 // disk, and nothing is changed.
-func (s *Site) skipIncarnations() {
+func (s *ReplicatedSite) skipIncarnations() {
 	want, _ := s.storeIdentity()
 	m, ok := s.Quorum.Image().Member(s.name)
 	restored := ok && m.StoreID == want.storeID && m.StoreIncarnation >= want.storeIncarnation
@@ -174,7 +159,7 @@ func (s *Site) skipIncarnations() {
 
 // mustAnnounce reports whether this gateway has to register or create streams, and there is a Raft leader to
 // accept the change.
-func (s *Site) mustAnnounce(image *metadata.Image) bool {
+func (s *ReplicatedSite) mustAnnounce(image *metadata.Image) bool {
 	if leader, _ := s.Quorum.Leader(); leader == "" {
 		return false
 	}
@@ -183,7 +168,7 @@ func (s *Site) mustAnnounce(image *metadata.Image) bool {
 
 // mustRegister reports whether this gateway has to register, for the first time or again. It also detects
 // that the site has removed the gateway.
-func (s *Site) mustRegister() bool {
+func (s *ReplicatedSite) mustRegister() bool {
 	want, ready := s.storeIdentity()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -204,13 +189,13 @@ func (s *Site) mustRegister() bool {
 	sameStore := m.StoreID == want.storeID && m.StoreIncarnation == want.storeIncarnation
 	responseLost := isMember && m.Incarnation > r.incarnation && sameStore
 	outdated := changed || fenced || responseLost
-	newlyRefusing := s.cfg.RefusesClients() && !r.refusesClients
+	newlyRefusing := s.refusesClients.Load() && !r.refusesClients
 	hasNews := newlyRefusing || r.backlog != s.backlogPolicy()
 	return ready && (outdated || hasNews)
 }
 
 // markRemoved records that the site has removed this gateway.
-func (s *Site) markRemoved() {
+func (s *ReplicatedSite) markRemoved() {
 	isNew, err := s.removal.remove(s.ID(), s.raft.RemovedCleanly())
 	if err != nil {
 		s.log.Warn("the removal from the site can't be stored", "error", err)
@@ -221,7 +206,7 @@ func (s *Site) markRemoved() {
 }
 
 // registrar calls announce for each signal on wake, until ctx is canceled.
-func (s *Site) registrar(ctx context.Context, wake <-chan struct{}) {
+func (s *ReplicatedSite) registrar(ctx context.Context, wake <-chan struct{}) {
 	lastError := ""
 	for retry.Await(ctx, wake) == nil {
 		err := s.announce(ctx)
@@ -239,7 +224,7 @@ func (s *Site) registrar(ctx context.Context, wake <-chan struct{}) {
 }
 
 // announce registers this gateway if necessary, and creates the streams that the site lacks.
-func (s *Site) announce(ctx context.Context) error {
+func (s *ReplicatedSite) announce(ctx context.Context) error {
 	if s.mustRegister() {
 		s.awaitLeader(ctx)
 		if err := s.register(ctx); err != nil {
@@ -256,7 +241,7 @@ func (s *Site) announce(ctx context.Context) error {
 
 // awaitLeader waits until gossip sees the Raft leader. Until then, the leader does not know that this gateway
 // is alive again, and would fence it after each registration.
-func (s *Site) awaitLeader(ctx context.Context) {
+func (s *ReplicatedSite) awaitLeader(ctx context.Context) {
 	changed, cancel := s.Gossip.Watch()
 	defer cancel()
 	for !s.seesLeader() {
@@ -270,14 +255,14 @@ func (s *Site) awaitLeader(ctx context.Context) {
 }
 
 // seesLeader reports whether gossip sees the raft leader, or this gateway is the leader.
-func (s *Site) seesLeader() bool {
+func (s *ReplicatedSite) seesLeader() bool {
 	leader, self := s.Quorum.Leader()
 	return self || slices.ContainsFunc(s.Gossip.Members(), func(m gossip.Member) bool {
 		return m.Name == leader && (m.State == gossip.Alive || m.State == gossip.Suspect)
 	})
 }
 
-func (s *Site) register(ctx context.Context) error {
+func (s *ReplicatedSite) register(ctx context.Context) error {
 	c := s.config
 	want, ready := s.storeIdentity()
 	if !ready {
@@ -290,7 +275,7 @@ func (s *Site) register(ctx context.Context) error {
 	for _, stream := range c.Streams {
 		r.Streams = append(r.Streams, stream.Name)
 	}
-	want.refusesClients = s.cfg.RefusesClients()
+	want.refusesClients = s.refusesClients.Load()
 	if !want.refusesClients { // otherwise the other gateways take over its Kafka clients and bridges
 		r.Kafka = c.Kafka.AdvertisedAddress(s.Address)
 		for _, b := range c.Bridges {
@@ -318,12 +303,12 @@ func (s *Site) register(ctx context.Context) error {
 }
 
 // isUnclean returns the value for metadata.Register.Unclean.
-func (s *Site) isUnclean() bool {
+func (s *ReplicatedSite) isUnclean() bool {
 	return slices.ContainsFunc(s.lost, func(id metadata.PartitionID) bool { return replica.MayHaveLostTail(s.store, id) })
 }
 
 // isFirstRegistration reports whether the site has not registered this process yet.
-func (s *Site) isFirstRegistration() bool {
+func (s *ReplicatedSite) isFirstRegistration() bool {
 	_, incarnation := s.Registration()
 	return incarnation == 0
 }
@@ -332,7 +317,7 @@ func (s *Site) isFirstRegistration() bool {
 // the registration has reported the affected partitions, and before this gateway follows a leader. If the
 // gateway registered as unclean and no other replica is in sync or eligible, the partition has no leader
 // until an operator elects one.
-func (s *Site) repairLost() error {
+func (s *ReplicatedSite) repairLost() error {
 	if len(s.lost) == 0 {
 		return nil
 	}
@@ -351,7 +336,7 @@ const firstStreamsTimeout = 30 * time.Second
 // newStreams returns the configured streams that the site does not have. The first streams are held back
 // until the site has bootstrap_expect gateways, so that their replicas are spread evenly. Because a gateway
 // may have failed since the site formed, they are held back for at most firstStreamsTimeout.
-func (s *Site) newStreams(image *metadata.Image) (missing []metadata.StreamConfig) {
+func (s *ReplicatedSite) newStreams(image *metadata.Image) (missing []metadata.StreamConfig) {
 	s.mu.Lock()
 	hasWaited := !s.registered.at.IsZero() && time.Since(s.registered.at) > firstStreamsTimeout
 	s.mu.Unlock()
@@ -369,7 +354,7 @@ func (s *Site) newStreams(image *metadata.Image) (missing []metadata.StreamConfi
 
 // configDiffs returns the names of the streams whose options in the site's metadata differ from this
 // gateway's.
-func (s *Site) configDiffs() []string {
+func (s *ReplicatedSite) configDiffs() []string {
 	names := []string{}
 	for name, st := range s.Image().Streams {
 		own, ok := s.config.Stream(name)
@@ -389,17 +374,19 @@ func (s *Site) configDiffs() []string {
 }
 
 // gossipUpdate returns a function that updates the state of this gateway in gossip.
-func (s *Site) gossipUpdate() func(*gossip.Meta) {
+func (s *ReplicatedSite) gossipUpdate() func(*gossip.Meta) {
 	_, incarnation := s.Registration()
-	drain := s.cfg.Drain()
+	uplink := s.uplink.UplinkState()
+	isStopped := s.cfg.Health.HasOwn(api.DrainStopped)
+	deadLetters := s.uplink.DeadLettered()
 	free, _ := vfs.OS.Free(s.config.Gateway.Data) // 0 if unknown
 	free = free >> diskFreeShift << diskFreeShift
 	stats, fails := s.store.Stats(), s.store.WritesFail()
 	flush := int(max(stats.FlushSeconds, s.raft.FlushTime().Seconds()))
 	formed, noMajority := s.ID(), s.CheckMajority() != nil
 	return func(m *gossip.Meta) {
-		m.DrainStopped, m.NoMajority, m.HasDeadLetters = drain.Stopped, noMajority, drain.DeadLettered > 0
-		m.SiteID, m.Incarnation, m.Uplink, m.DiskFree, m.DiskFailed, m.FlushSeconds = formed, incarnation, drain.Uplink, free, fails, flush
+		m.DrainStopped, m.NoMajority, m.HasDeadLetters = isStopped, noMajority, deadLetters > 0
+		m.SiteID, m.Incarnation, m.Uplink, m.DiskFree, m.DiskFailed, m.FlushSeconds = formed, incarnation, uplink, free, fails, flush
 	}
 }
 

@@ -13,7 +13,7 @@ import (
 )
 
 // Elect handles an api.Elect request.
-func (s *Site) Elect(ctx context.Context, req api.ElectRequest) (api.ElectResponse, error) {
+func (s *ReplicatedSite) Elect(ctx context.Context, req api.ElectRequest) (api.ElectResponse, error) {
 	id := metadata.PartitionID{Stream: req.Stream, Partition: req.Partition}
 	image := s.Quorum.Image()
 	p := image.Partition(id)
@@ -58,7 +58,7 @@ func (s *Site) Elect(ctx context.Context, req api.ElectRequest) (api.ElectRespon
 // electUnclean elects a leader that may lack acknowledged records. If to is NoNode, it picks the most
 // complete replica, or this gateway if no replica is left. If dryRun is set, it only reports what would
 // happen.
-func (s *Site) electUnclean(ctx context.Context, id metadata.PartitionID, image *metadata.Image, to metadata.NodeID, dryRun bool) (response api.ElectResponse, err error) {
+func (s *ReplicatedSite) electUnclean(ctx context.Context, id metadata.PartitionID, image *metadata.Image, to metadata.NodeID, dryRun bool) (response api.ElectResponse, err error) {
 	p := image.Partition(id)
 	candidates := unfenced(p.Replicas, image)
 	ends := map[metadata.NodeID]metadata.LogEnd{}
@@ -128,7 +128,7 @@ func describeEnds(p *metadata.PartitionState, image *metadata.Image, ends map[me
 
 // addReplica assigns a replica to another gateway, so that it can lead a partition whose replicas are all
 // lost. That gateway may still have records from an earlier replica.
-func (s *Site) addReplica(ctx context.Context, id metadata.PartitionID, p *metadata.PartitionState, to metadata.NodeID) (*metadata.PartitionState, error) {
+func (s *ReplicatedSite) addReplica(ctx context.Context, id metadata.PartitionID, p *metadata.PartitionState, to metadata.NodeID) (*metadata.PartitionState, error) {
 	replicas := append(slices.Clone(p.Replicas[:min(len(p.Replicas), metadata.MaxReplicas-1)]), to)
 	r, err := s.Submit(ctx, metadata.Change{Reassign: &metadata.Reassign{
 		Partition: id, PartitionEpoch: p.PartitionEpoch, Replicas: replicas,

@@ -12,7 +12,7 @@ import (
 type fullDisks map[string]uint8
 
 // updateFullDisks caches the full disks that gossip reports, so that isFull needs no lock.
-func (s *Site) updateFullDisks() {
+func (s *ReplicatedSite) updateFullDisks() {
 	var all fullDisks
 	isLow := false
 	for _, m := range s.presentMembers() {
@@ -30,10 +30,10 @@ func (s *Site) updateFullDisks() {
 }
 
 // IsAnyDiskLow reports whether gossip knows of a gateway that may soon run out of space for its backlog.
-func (s *Site) IsAnyDiskLow() bool { return s.isAnyDiskLow.Load() }
+func (s *ReplicatedSite) IsAnyDiskLow() bool { return s.isAnyDiskLow.Load() }
 
 // isFull implements forward.Config.Full.
-func (s *Site) isFull(id metadata.PartitionID) bool {
+func (s *ReplicatedSite) isFull(id metadata.PartitionID) bool {
 	all := s.fullDisks.Load()
 	if all == nil || len(*all) == 0 {
 		return false

@@ -29,7 +29,7 @@ type joinState struct {
 }
 
 // joinState returns nil if the gateway is registered, or was removed.
-func (s *Site) joinState(q quorum.Status) *joinState {
+func (s *ReplicatedSite) joinState(q quorum.Status) *joinState {
 	s.mu.Lock()
 	registerErr, incarnation := s.registerErr, s.registered.incarnation
 	s.mu.Unlock()

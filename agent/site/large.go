@@ -13,8 +13,8 @@ const segmentReserve = 1 << 20
 
 // CheckLarge implements ingest.Config.CheckLarge. It returns an error if any gateway of the site can't store
 // a batch of this size, because each of them may be assigned a replica.
-func (s *Site) CheckLarge(batchBytes int) error {
-	if err := checkSegment(s.name, s.config.Internal.SegmentBytes, batchBytes); err != nil || s.IsStandalone() {
+func (s *ReplicatedSite) CheckLarge(batchBytes int) error {
+	if err := checkSegment(s.name, s.config.Internal.SegmentBytes, batchBytes); err != nil {
 		return err
 	}
 	for _, m := range s.Quorum.Image().Members {
@@ -27,7 +27,7 @@ func (s *Site) CheckLarge(batchBytes int) error {
 
 // checkPeerSegments returns an error if gossip shows that a gateway can't store a batch that is larger than
 // metadata.MaxClientBatchBytes.
-func (s *Site) checkPeerSegments(gateway string, batchBytes int) error {
+func (s *ReplicatedSite) checkPeerSegments(gateway string, batchBytes int) error {
 	for _, m := range s.Gossip.Members() {
 		if m.Name == gateway {
 			return checkSegment(gateway, m.Meta.SegmentBytes, batchBytes)

@@ -21,7 +21,7 @@ const linkTimeout = 3500 * time.Millisecond
 // reportLinks probes the site ports of gateways that gossip considers alive but whose links are suspect. It
 // publishes the results through gossip, which may be the only channel that still works, so that the Raft
 // leader can move partition leadership away from a gateway that is cut off.
-func (s *Site) reportLinks(ctx context.Context) error {
+func (s *ReplicatedSite) reportLinks(ctx context.Context) error {
 	for retry.Sleep(ctx, retry.UntilNext(checkInterval)) == nil {
 		targets := s.membersToProbe()
 		links := make([]transport.Link, len(targets))
@@ -55,7 +55,7 @@ func (s *Site) reportLinks(ctx context.Context) error {
 }
 
 // isUnreachable reports whether this gateway can't connect to another one that is alive.
-func (s *Site) isUnreachable(n metadata.NodeID) bool {
+func (s *ReplicatedSite) isUnreachable(n metadata.NodeID) bool {
 	name := s.Quorum.Image().NameOf(n)
 	return slices.ContainsFunc(s.Gossip.Members(), func(m gossip.Member) bool {
 		return m.Name == s.name && slices.Contains(m.Meta.Unreachable.List(), name)
@@ -64,7 +64,7 @@ func (s *Site) isUnreachable(n metadata.NodeID) bool {
 
 // PeerDrain returns a gateway's uplink state according to gossip, and whether its drain has stopped. The uplink
 // of a gateway that is not alive is status.UplinkDown.
-func (s *Site) PeerDrain(n metadata.NodeID) (uplink string, stopped bool) {
+func (s *ReplicatedSite) PeerDrain(n metadata.NodeID) (uplink string, stopped bool) {
 	name := s.Quorum.Image().NameOf(n)
 	for _, m := range s.presentMembers() {
 		if m.Name == name {
@@ -75,14 +75,14 @@ func (s *Site) PeerDrain(n metadata.NodeID) (uplink string, stopped bool) {
 }
 
 // presentMembers returns the gateways that gossip considers alive, including this one.
-func (s *Site) presentMembers() []gossip.Member {
+func (s *ReplicatedSite) presentMembers() []gossip.Member {
 	return slices.DeleteFunc(s.Gossip.Members(), func(m gossip.Member) bool { return !m.State.Present() || m.Meta.Leaving })
 }
 
 // membersToProbe returns the gateways to probe: those that don't respond to dials, those that local records
 // are waiting for, and those at either end of a link that any gateway reports as faulty. A healthy site sends
 // no probes.
-func (s *Site) membersToProbe() []gossip.Member {
+func (s *ReplicatedSite) membersToProbe() []gossip.Member {
 	present, image := s.presentMembers(), s.Image()
 	var names []string
 	for _, p := range s.Forward.Status().Partitions {
@@ -105,19 +105,19 @@ func (s *Site) membersToProbe() []gossip.Member {
 const stallsInterval = 250 * time.Millisecond
 
 // isSlow reports whether a gateway's disk takes seconds for each flush.
-func (s *Site) isSlow(n metadata.NodeID) bool {
+func (s *ReplicatedSite) isSlow(n metadata.NodeID) bool {
 	name := s.Quorum.Image().NameOf(n)
 	return slices.ContainsFunc(s.Gossip.Members(), func(m gossip.Member) bool { return m.Name == name && m.Meta.FlushSeconds > 0 })
 }
 
 // reportStalls publishes through gossip whether this gateway's disk is stalled, failing or full, so that
 // other gateways take over as leaders. It has its own goroutine, because run may block on the disk.
-func (s *Site) reportStalls(ctx context.Context) error {
+func (s *ReplicatedSite) reportStalls(ctx context.Context) error {
 	for {
 		stalls := s.Replicas.IsUnfitToLead(s.config.Internal.RebalanceAfter) || s.raft.FlushStalls()
 		_ = s.Gossip.UpdateMeta(func(m *gossip.Meta) { // errors are logged by run
 			m.FlushStalls, m.RaftFailing, m.FullLanes = stalls, s.raft.IsStuck(), s.store.FullLanes()
-			m.DiskLow = s.cfg.IsDiskLow != nil && s.cfg.IsDiskLow()
+			m.DiskLow = s.cfg.DiskQuota.IsLow()
 		})
 		s.updateFullDisks()
 		if retry.Sleep(ctx, retry.UntilNext(stallsInterval)) != nil {
@@ -128,17 +128,14 @@ func (s *Site) reportStalls(ctx context.Context) error {
 
 // isLeftBehind reports whether this gateway can't store the site's metadata while another gateway can. In
 // that state it won't learn of new leaders or assignments, so it must step down without being told to.
-func (s *Site) isLeftBehind() bool {
+func (s *ReplicatedSite) isLeftBehind() bool {
 	present := s.presentMembers()
 	stuck := slices.ContainsFunc(present, func(m gossip.Member) bool { return m.Name == s.name && m.Meta.RaftFailing })
 	return stuck && slices.ContainsFunc(present, func(m gossip.Member) bool { return !m.Meta.RaftFailing })
 }
 
 // PeersWithUplink returns how many other gateways are alive and say that their uplink has the given state.
-func (s *Site) PeersWithUplink(state string) (n int) {
-	if s.Gossip == nil {
-		return 0
-	}
+func (s *ReplicatedSite) PeersWithUplink(state string) (n int) {
 	for _, m := range s.Gossip.Members() {
 		if m.Name != s.name && m.State == gossip.Alive && m.Meta.Uplink == state {
 			n++

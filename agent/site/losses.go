@@ -23,7 +23,7 @@ const (
 func diskID(store *segstore.Store) string { return fmt.Sprintf("%x", store.ID()) }
 
 // ownLosses returns the losses on this gateway's disk that are not dismissed, at most one for each cause.
-func (s *Site) ownLosses() (all []metadata.Loss) {
+func (s *ReplicatedSite) ownLosses() (all []metadata.Loss) {
 	damaged := metadata.Loss{Cause: metadata.LossDamaged, Gateway: s.name, Store: diskID(s.store)}
 	dropped := metadata.Loss{Cause: metadata.LossDropped, Gateway: s.name, Store: diskID(s.store)}
 	isDamaged := false
@@ -52,16 +52,18 @@ const rollbackKey = "site/rolled-back"
 
 // recordRollback is called when the site has lost changes that this gateway already applied. That means that
 // other gateways were restored from older images, and have lost any records that only they had.
-func (s *Site) recordRollback() error { return s.store.State().PutSync(rollbackKey, []byte{1}) }
+func (s *ReplicatedSite) recordRollback() error {
+	return s.store.State().PutSync(rollbackKey, []byte{1})
+}
 
 // pendingRollback returns the loss that recordRollback recorded. ok is false if there is none to report.
-func (s *Site) pendingRollback() (l metadata.Loss, ok bool) {
+func (s *ReplicatedSite) pendingRollback() (l metadata.Loss, ok bool) {
 	return metadata.Loss{Cause: metadata.LossRolledBack, Gateway: s.name, Store: diskID(s.store)}, len(s.store.State().Get(rollbackKey)) > 0
 }
 
 // reportRollback reports the loss that recordRollback recorded to the site. If that fails, the next call
 // retries.
-func (s *Site) reportRollback(ctx context.Context) {
+func (s *ReplicatedSite) reportRollback(ctx context.Context) {
 	l, ok := s.pendingRollback()
 	if !ok {
 		return
@@ -73,7 +75,7 @@ func (s *Site) reportRollback(ctx context.Context) {
 
 // reportLosses copies this gateway's losses, and the number of records that only it has, to the site's
 // metadata. The usual response to a damaged disk is to replace it, and the warning has to survive that.
-func (s *Site) reportLosses(ctx context.Context) error {
+func (s *ReplicatedSite) reportLosses(ctx context.Context) error {
 	reportedAt := map[metadata.LossCause]time.Time{}
 	var countedAt time.Time
 	for retry.Sleep(ctx, retry.UntilNext(lossCheckInterval)) == nil {
@@ -102,7 +104,7 @@ func (s *Site) reportLosses(ctx context.Context) error {
 
 // withdrawLoss removes this disk's loss from the site's metadata if records have turned out not to be lost.
 // reportLosses then reports any that remain. A lower count alone is no evidence: the disk may have lost its list.
-func (s *Site) withdrawLoss(ctx context.Context) {
+func (s *ReplicatedSite) withdrawLoss(ctx context.Context) {
 	isOwn := func(l metadata.Loss) bool { return l.Cause == metadata.LossDamaged && l.Store == diskID(s.store) }
 	known, own := s.Image().Losses, s.ownLosses()
 	i, k := slices.IndexFunc(known, isOwn), slices.IndexFunc(own, isOwn)
@@ -115,8 +117,8 @@ func (s *Site) withdrawLoss(ctx context.Context) {
 }
 
 // unreplicated returns the current value for metadata.Member.Unreplicated.
-func (s *Site) unreplicated() int64 {
-	return s.cfg.Drain().DeadLettered + UnadoptedBacklog(s.store, s.Quorum.Image())
+func (s *ReplicatedSite) unreplicated() int64 {
+	return s.uplink.DeadLettered() + UnadoptedBacklog(s.store, s.Quorum.Image())
 }
 
 // UnadoptedBacklog returns the number of undrained records in a store's orphaned logs that the site has not adopted.
@@ -136,7 +138,7 @@ func UnadoptedBacklog(store *segstore.Store, image *metadata.Image) (records int
 // reportUnreplicated updates metadata.Member.Unreplicated, and reports whether it did. If the last update was
 // recent (within lossUpdateInterval), a growing count is doubled, so that it remains an upper bound with few
 // updates.
-func (s *Site) reportUnreplicated(ctx context.Context, isRecent bool) bool {
+func (s *ReplicatedSite) reportUnreplicated(ctx context.Context, isRecent bool) bool {
 	node, incarnation := s.Registration()
 	records, known := s.unreplicated(), s.Quorum.Image().Members[node].Unreplicated
 	switch {
@@ -152,7 +154,7 @@ func (s *Site) reportUnreplicated(ctx context.Context, isRecent bool) bool {
 }
 
 // DismissLosses removes all losses from the site's metadata. It fails without a majority, unless there are none.
-func (s *Site) DismissLosses(ctx context.Context) error {
+func (s *ReplicatedSite) DismissLosses(ctx context.Context) error {
 	s.reportRollback(ctx) // otherwise it would reappear
 	losses := s.Image().Losses
 	if len(losses) == 0 {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"time"
 
@@ -16,10 +15,7 @@ import (
 )
 
 // Client returns a client for the site port of a reachable member.
-func (s *Site) Client(name string) (*api.Client, error) {
-	if s.IsStandalone() {
-		return nil, fmt.Errorf("%q: %w", name, api.ErrNoSite)
-	}
+func (s *ReplicatedSite) Client(name string) (*api.Client, error) {
 	m, err := s.member(name)
 	if err != nil {
 		return nil, err
@@ -42,7 +38,7 @@ const probeTimeout = time.Second
 
 // checkPeer is called when another gateway has closed or refused a connection. If that gateway's process has
 // exited, checkPeer fences it immediately, which is faster than waiting for gossip to notice.
-func (s *Site) checkPeer(to metadata.Member, _ error) {
+func (s *ReplicatedSite) checkPeer(to metadata.Member, _ error) {
 	s.mu.Lock()
 	_, busy := s.probing[to.ID]
 	s.probing[to.ID] = struct{}{}
@@ -75,7 +71,7 @@ func (s *Site) checkPeer(to metadata.Member, _ error) {
 
 // exitLogLevel returns the level at which to log that a gateway's process has exited. Without a majority the
 // gateway can't be fenced and is probed again every few seconds, so only the first message is a warning.
-func (s *Site) exitLogLevel(to metadata.Member) slog.Level {
+func (s *ReplicatedSite) exitLogLevel(to metadata.Member) slog.Level {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.exited[to.ID] == to.Incarnation {
@@ -86,14 +82,14 @@ func (s *Site) exitLogLevel(to metadata.Member) slog.Level {
 }
 
 // peerClosed checks whether a gateway that has closed its connection is still alive.
-func (s *Site) peerClosed(name string) {
+func (s *ReplicatedSite) peerClosed(name string) {
 	if m, ok := s.Quorum.Image().Member(name); ok && !m.Fenced {
 		s.checkPeer(m, nil)
 	}
 }
 
 // Peers returns the other gateways that gossip considers alive.
-func (s *Site) Peers() (all []metadata.Member) {
+func (s *ReplicatedSite) Peers() (all []metadata.Member) {
 	image := s.Image()
 	for _, name := range s.Alive() {
 		if m, ok := image.Member(name); ok && name != s.name {

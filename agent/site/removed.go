@@ -83,7 +83,7 @@ func (r *removal) clear() {
 
 // WhileMember wraps run so that it is stopped when the site removes this gateway, which makes devices connect
 // to another gateway.
-func (s *Site) WhileMember(run func(context.Context) error) func(context.Context) error {
+func (s *ReplicatedSite) WhileMember(run func(context.Context) error) func(context.Context) error {
 	return func(ctx context.Context) error {
 		serving, stop := context.WithCancel(ctx)
 		defer stop()

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"cistern/agent/config"
+	"cistern/agent/config/configdata"
+	"cistern/agent/health/warn"
 	"cistern/agent/part"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
@@ -32,7 +34,22 @@ func openDir(t *testing.T) Dir {
 		SaveCursors: func(_, _ *metadata.Image) error { return nil }, SaveTables: func() error { return nil }}
 }
 
-// Site.run may still be working with an image from before the registration when the registrar has already
+// fakeGateway is the rest of a gateway.
+type fakeGateway struct{ isDiskLow, mayRollBack bool }
+
+func (g fakeGateway) IsLow() bool       { return g.isDiskLow }
+func (fakeGateway) IsFull() bool        { return false }
+func (fakeGateway) UplinkState() string { return "" }
+func (fakeGateway) DeadLettered() int64 { return 0 }
+
+func (g fakeGateway) State() (s configdata.State) {
+	if g.mayRollBack {
+		s.Candidate = new(configdata.Document)
+	}
+	return s
+}
+
+// ReplicatedSite.run may still be working with an image from before the registration when the registrar has already
 // seen a newer one. That must not look like a removal.
 func TestStaleImageIsNotRemoval(t *testing.T) {
 	f := openDir(t)
@@ -42,14 +59,13 @@ func TestStaleImageIsNotRemoval(t *testing.T) {
 	if err := errors.Join(err, key.Save(c.KeyFile)); err != nil {
 		t.Fatal(err)
 	}
-	s, err := Open(Config{Dir: f, ProposeTimeout: await.Limit, OnChange: func(_, _ *metadata.Image) {}, Drain: func() DrainState { return DrainState{} },
-		OnJoined: func(metadata.Member) {}, RefusesClients: func() bool { return false }})
+	s, err := openReplicated(newCore(Config{Dir: f, ProposeTimeout: await.Limit, SiteConfig: fakeGateway{}, DiskQuota: fakeGateway{}, Health: new(warn.Health)}))
 	if err != nil {
 		t.Fatal(err)
 	}
 	var running sync.WaitGroup
 	t.Cleanup(func() { running.Wait(); s.Close() })
-	s.Start(func(_ part.ID, run func(context.Context) error) { running.Go(func() { run(t.Context()) }) })
+	s.Start(func(_ part.ID, run func(context.Context) error) { running.Go(func() { run(t.Context()) }) }, fakeGateway{})
 	if err := s.Await(await.Context(t)); err != nil {
 		t.Fatal(err)
 	}

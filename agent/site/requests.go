@@ -16,7 +16,7 @@ import (
 
 // HandleRequests registers the handlers for the site's admin requests with server, and has it serve the site
 // port.
-func (s *Site) HandleRequests(server *admin.Server) {
+func (s *ReplicatedSite) HandleRequests(server *admin.Server) {
 	operators := &operator.Authenticator{Keys: s.config.Site.OperatorKeys(), File: filepath.Join(s.config.Gateway.Data, "operator")}
 	server.Remote, server.AdmitOperator = s.Port.Listener(api.Protocol), operators.Admit
 	server.Identify = operators.Identify
@@ -27,7 +27,7 @@ func (s *Site) HandleRequests(server *admin.Server) {
 	api.Invite.Handle(server, s.invite)
 }
 
-func (s *Site) member(name string) (metadata.Member, error) {
+func (s *ReplicatedSite) member(name string) (metadata.Member, error) {
 	m, ok := s.Quorum.Image().Member(name)
 	if !ok {
 		return m, fmt.Errorf("%q: %w; `cistern site` lists them", name, metadata.ErrUnknownMember)
@@ -36,7 +36,7 @@ func (s *Site) member(name string) (metadata.Member, error) {
 }
 
 // Evacuate handles an api.Evacuate request.
-func (s *Site) Evacuate(ctx context.Context, req api.MemberRequest) error {
+func (s *ReplicatedSite) Evacuate(ctx context.Context, req api.MemberRequest) error {
 	m, err := s.member(req.Name)
 	if err != nil {
 		return err
@@ -46,7 +46,7 @@ func (s *Site) Evacuate(ctx context.Context, req api.MemberRequest) error {
 }
 
 // RemoveMember handles an api.RemoveMember request.
-func (s *Site) RemoveMember(ctx context.Context, req api.MemberRequest) error {
+func (s *ReplicatedSite) RemoveMember(ctx context.Context, req api.MemberRequest) error {
 	m, err := s.member(req.Name)
 	if err != nil {
 		return err
@@ -64,9 +64,9 @@ func alterStream(c metadata.StreamConfig) metadata.Change {
 }
 
 // ApplyStreams applies this gateway's options for the named streams to the site, and returns the names of the
-// streams that changed. It stops at the first error from [Site.Submit], which is metadata.ErrNotAllowed if the
+// streams that changed. It stops at the first error from [ReplicatedSite.Submit], which is metadata.ErrNotAllowed if the
 // site rejects the options.
-func (s *Site) ApplyStreams(ctx context.Context, names []string) (changed []string, err error) {
+func (s *ReplicatedSite) ApplyStreams(ctx context.Context, names []string) (changed []string, err error) {
 	for _, name := range s.configDiffs() {
 		c, isOwn := s.config.Stream(name)
 		if !isOwn || !slices.Contains(names, name) {
@@ -83,7 +83,7 @@ func (s *Site) ApplyStreams(ctx context.Context, names []string) (changed []stri
 }
 
 // CheckStream returns an error if the site would reject c as the new options of a stream.
-func (s *Site) CheckStream(c metadata.StreamConfig) error {
+func (s *ReplicatedSite) CheckStream(c metadata.StreamConfig) error {
 	image := s.Image()
 	_, result := controller.Apply(image, image.Index+1, alterStream(c)) // it works on a clone, so nothing changes
 	return result.Err()

@@ -23,7 +23,7 @@ const (
 )
 
 // onlyVoter returns the name of the site's only voter, or "" if it has none or several.
-func (s *Site) onlyVoter() string {
+func (s *ReplicatedSite) onlyVoter() string {
 	if _, voters := s.Voters(); len(voters) == 1 {
 		return voters[0]
 	}
@@ -31,7 +31,7 @@ func (s *Site) onlyVoter() string {
 }
 
 // Promote handles an api.Promote request.
-func (s *Site) Promote(_ context.Context, req api.MemberRequest) error {
+func (s *ReplicatedSite) Promote(_ context.Context, req api.MemberRequest) error {
 	if _, isMember := s.Image().Member(s.name); !isMember {
 		return fault.Conflict.Errorf("this gateway had not finished joining its site, so it has nothing to take over")
 	}
@@ -43,7 +43,7 @@ func (s *Site) Promote(_ context.Context, req api.MemberRequest) error {
 
 // checkRole returns process.ErrRestart if this gateway or another one was promoted. A replaced primary has to
 // step down by itself, because it is a majority of its own and would continue as a second site.
-func (s *Site) checkRole() error {
+func (s *ReplicatedSite) checkRole() error {
 	state := s.store.State()
 	if len(state.Get(promoteKey)) > 0 {
 		s.log.Warn("this standby restarts as the primary")
@@ -62,7 +62,7 @@ func (s *Site) checkRole() error {
 
 // changeRole completes the change for which checkRole has restarted the gateway. It can be repeated after a
 // crash, because both changes remove the stored site ID from the quorum's file.
-func (s *Site) changeRole() error {
+func (s *ReplicatedSite) changeRole() error {
 	state := s.store.State()
 	for key, change := range map[string]func() error{promoteKey: s.becomePrimary, rejoinKey: s.forgetSupersededSite} {
 		site := string(state.Get(key))
@@ -85,13 +85,13 @@ func (s *Site) changeRole() error {
 	return nil
 }
 
-func (s *Site) becomePrimary() error {
+func (s *ReplicatedSite) becomePrimary() error {
 	_, err := s.cfg.Recover(quorum.Server{Name: s.name, Address: s.Address})
 	return err
 }
 
 // forgetSupersededSite makes the gateway join like an invited one, which never forms a site of its own.
-func (s *Site) forgetSupersededSite() error {
+func (s *ReplicatedSite) forgetSupersededSite() error {
 	book := s.addressBook.Load()
 	book.Expect = new(int)
 	s.firstExpect = book.Expect

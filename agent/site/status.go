@@ -14,16 +14,13 @@ import (
 )
 
 // Describe adds the state of the site to d. addStreams must add the streams with their offsets.
-func (s *Site) Describe(d *api.Document, addStreams func(*api.Document)) {
+func (s *ReplicatedSite) Describe(d *api.Document, addStreams func(*api.Document)) {
 	f := s.Forward.Status() // read first, so that a record that reaches its leader meanwhile is counted twice rather than missed
 	addStreams(d)
 	image := s.Image()
 	d.Site = s.status(image)
 	d.Site.HealthScore, d.Site.NameConflict, d.Site.KeyMismatch = s.Gossip.HealthScore(), s.nameConflict(), s.Gossip.KeyMismatches()
-	d.Site.ConfigDiffs, d.Site.ReplicaStats, d.Site.ReplicaError = []string{}, s.Replicas.Stats(), s.ReplicaError()
-	if !s.cfg.Changing() {
-		d.Site.ConfigDiffs = s.configDiffs()
-	}
+	d.Site.ConfigDiffs, d.Site.ReplicaStats, d.Site.ReplicaError = s.configDiffs(), s.Replicas.Stats(), s.lastReplicaError()
 	d.Site.Resent = f.Resent
 	d.Site.Repairing = s.repairing(image)
 	if err := s.Gossip.DiscoveryStatus().Err; err != nil {
@@ -31,7 +28,6 @@ func (s *Site) Describe(d *api.Document, addStreams func(*api.Document)) {
 	}
 	d.Site.VirtualIP = s.vipStatus()
 	d.Site.NoOperators = len(s.config.Site.Operators) == 0
-	d.Site.UsersUnsigned, d.Site.UsersIgnored = s.cfg.UnsignedUsers()
 	if d.Site.Quorum.Removed {
 		d.MQTT.Listeners = []api.Listener{} // closed: see WhileMember
 	}
@@ -43,7 +39,7 @@ func (s *Site) Describe(d *api.Document, addStreams func(*api.Document)) {
 }
 
 // status returns the site's members, and the state of the quorum.
-func (s *Site) status(image *metadata.Image) *api.Site {
+func (s *ReplicatedSite) status(image *metadata.Image) *api.Site {
 	q := s.raft.Status()
 	q.Removed = s.removal.isRemoved()
 	return &api.Site{Name: s.config.Gateway.Site, ID: image.Site, Formed: image.Site != "", Quorum: q, Members: s.members(image, q),
@@ -53,7 +49,7 @@ func (s *Site) status(image *metadata.Image) *api.Site {
 
 // repairing returns the ranges of records that were lost on this disk and could not be fetched on the first
 // attempt.
-func (s *Site) repairing(image *metadata.Image) []api.PendingRepair {
+func (s *ReplicatedSite) repairing(image *metadata.Image) []api.PendingRepair {
 	all := []api.PendingRepair{}
 	for _, r := range s.Replicas.Repairer().Pending() {
 		if r.Reason == "" {
@@ -70,7 +66,7 @@ func (s *Site) repairing(image *metadata.Image) []api.PendingRepair {
 }
 
 // nameConflict describes two gateways that both have this one's name. It returns "" if there is only one.
-func (s *Site) nameConflict() string {
+func (s *ReplicatedSite) nameConflict() string {
 	_, incarnation := s.Registration()
 	for _, c := range s.Gossip.Conflicts() {
 		// A gateway that restarts with a new address conflicts with its previous one until the others notice. A real
@@ -85,14 +81,9 @@ func (s *Site) nameConflict() string {
 }
 
 // Members returns the site's gateways by name, with their states from gossip.
-func (s *Site) Members() []api.Member { return s.members(s.Image(), s.raft.Status()) }
+func (s *ReplicatedSite) Members() []api.Member { return s.members(s.Image(), s.raft.Status()) }
 
-// PeersWithDeadLetters returns the names of the other gateways that have dead letters.
-func (s *Site) PeersWithDeadLetters() []string {
-	return s.status(s.Image()).OthersAlive(func(m *api.Member) bool { return m.HasDeadLetters })
-}
-
-func (s *Site) members(image *metadata.Image, q quorum.Status) []api.Member {
+func (s *ReplicatedSite) members(image *metadata.Image, q quorum.Status) []api.Member {
 	byName := map[string]*api.Member{}
 	leaders, replicas := countReplicas(image)
 	for _, m := range image.Members {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/gossip"
 	"cistern/gossip/metadata"
@@ -40,7 +41,7 @@ func VIPWarnings(c *config.Config) (warnings []string) {
 }
 
 // Voters implements vip.Site.
-func (s *Site) Voters() (site string, names []string) {
+func (s *ReplicatedSite) Voters() (site string, names []string) {
 	for _, server := range s.raft.Servers() {
 		if server.Voter {
 			names = append(names, server.Name)
@@ -50,13 +51,13 @@ func (s *Site) Voters() (site string, names []string) {
 }
 
 // CheckServing implements vip.Site. The agent only runs the VIP manager together with the MQTT server.
-func (s *Site) CheckServing() error {
+func (s *ReplicatedSite) CheckServing() error {
 	switch m, isMember := s.Image().Member(s.name); {
 	case !s.config.ListensOnAll():
 		return errNoListener
 	case !isMember || s.raft.Removed() || s.removal.isRemoved():
 		return errors.New("this gateway is not a member of the site")
-	case s.cfg.RefusesClients():
+	case s.refusesClients.Load():
 		return errors.New("this gateway can't use the site config")
 	case m.Evacuated:
 		return errors.New("this gateway is evacuated")
@@ -65,16 +66,19 @@ func (s *Site) CheckServing() error {
 }
 
 // RaftLeader implements vip.Site.
-func (s *Site) RaftLeader() string {
+func (s *ReplicatedSite) RaftLeader() string {
 	name, _ := s.Quorum.Leader()
 	return name
 }
 
 // Fitness implements vip.Site.
-func (s *Site) Fitness() (vip.Fitness, string) {
+func (s *ReplicatedSite) Fitness() (vip.Fitness, string) {
 	f := fitnessInputs{name: s.name, image: s.Quorum.Image(), raftLeader: s.RaftLeader(), present: s.presentMembers(),
 		diskFails: s.store.WritesFail() || s.raft.IsStuck(), pendingFlush: max(s.store.PendingFlush(), s.raft.PendingFlush()),
-		diskFull: s.store.IsFull() || s.cfg.RejectsForSpace(), listenerFault: s.cfg.ListenerFault()}
+		diskFull: s.store.IsFull() || (s.cfg.DiskQuota.IsLow() && s.cfg.DiskQuota.IsFull())}
+	if s.cfg.Health.HasOwn(api.ListenerDown) {
+		f.listenerFault = "devices can't connect to this gateway"
+	}
 	if reached := s.reached.Load(); reached != nil {
 		f.reached = *reached
 	}
@@ -160,7 +164,7 @@ func (f *fitnessInputs) unreachedLeader() string {
 }
 
 // vipStatus returns the state of the virtual IP, or nil if this gateway knows of none.
-func (s *Site) vipStatus() *vip.Status {
+func (s *ReplicatedSite) vipStatus() *vip.Status {
 	status, prefix := s.VIP.Status(), s.config.Site.VIP()
 	if !prefix.IsValid() {
 		return status

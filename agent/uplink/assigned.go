@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"cistern/agent/config"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/retry"
@@ -130,7 +131,7 @@ func (c *Cursors) stop(p metadata.PartitionID, d *activeDrain) {
 		return
 	}
 	d.stopping = true
-	ended := c.cfg.Remove(p)
+	ended := c.drainer.Remove(p)
 	c.stopping.Go(func() {
 		<-ended
 		c.forget(p)
@@ -145,7 +146,7 @@ func (c *Cursors) startDrain(log *segstore.Log, session drain.ProducerSession) {
 	if at, err := drain.DrainedOffset(c.Get(drain.StateKey(p)), log); err == nil {
 		c.cfg.Replicas.SetCursor(log, at)
 	}
-	if err := c.cfg.Add(log, session); err != nil {
+	if err := c.drainer.Add(log, session); err != nil {
 		c.cfg.Logger.Error("partition is not drained", incident.Panic.Attr(), "partition", p, "error", err)
 	}
 }
@@ -158,7 +159,7 @@ func (c *Cursors) assignedDrains(image *metadata.Image) map[metadata.PartitionID
 	self, _ := c.cfg.Replicas.Self()
 	canDrainForOthers := c.canDrainForOthers()
 	for name, st := range image.Streams {
-		if !c.cfg.EffectiveConfig(st.Config).Drains() {
+		if !c.cfg.Site.EffectiveConfig(st.Config).Drains() {
 			continue
 		}
 		for n := range st.Partitions {
@@ -185,7 +186,7 @@ func (c *Cursors) assignedDrains(image *metadata.Image) map[metadata.PartitionID
 // next drainer uses a different producer ID for new records, so a follower without a Raft leader has to stop.
 // The next drainer does not start until seconds later.
 func (c *Cursors) canDrainForOthers() bool {
-	if !c.cfg.LiveFirst {
+	if c.cfg.File.Uplink.Order != config.OrderLiveFirst {
 		return true
 	}
 	leader, self := c.cfg.Quorum.Leader()

@@ -5,11 +5,11 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"cistern/agent/config"
 	"cistern/bridge/drain"
 	"cistern/gossip/base/await"
 	"cistern/gossip/controller/standalone"
@@ -35,8 +35,8 @@ func testFollowAssignments(t *testing.T, leader int32) {
 	const partitions = 200
 	store := newStore(t, vfstest.NewPowerCut(), partitions)
 	drainer := drain.New(drain.Config{State: store.State()})
-	c := NewCursors(CursorsConfig{Store: store, Replicas: replica.NewManager(replica.Config{Store: store}), Quorum: emptyQuorum{}, Remove: drainer.Remove,
-		Add: func(log drain.Log, session drain.ProducerSession) error { return drainer.Add(log, session) }})
+	c := newCursors(Config{Store: store, Replicas: replica.NewManager(replica.Config{Store: store}), Quorum: emptyQuorum{}, Site: new(fakeSite), File: new(config.Config)})
+	c.drainer = drainer
 	image, now := metadata.NewImage(), time.Now()
 	all := func(d drainEpochs) map[metadata.PartitionID]drainEpochs {
 		assigned := map[metadata.PartitionID]drainEpochs{}
@@ -74,19 +74,14 @@ func TestDrainStopsDuringWrite(t *testing.T) {
 		await.NoError(t, replicas.Apply(quorum.Image()))
 		drainer := drain.New(drain.Config{State: store.State()})
 
-		var unassigned atomic.Bool
 		writing := make(chan struct{})
-		c := NewCursors(CursorsConfig{Store: store, Replicas: replicas, Quorum: quorum, Remove: drainer.Remove, Logger: slog.New(slog.DiscardHandler),
-			Add: func(log drain.Log, session drain.ProducerSession) error { return drainer.Add(log, session) },
-			EffectiveConfig: func(c metadata.StreamConfig) metadata.StreamConfig {
-				c.SiteOnly = metadata.Inverted(unassigned.Load())
-				return c
-			},
-			Propose: func(ctx context.Context, _ metadata.Change) (metadata.Result, error) {
-				close(writing)
-				<-ctx.Done()
-				return metadata.Result{}, ctx.Err()
-			}})
+		site := &fakeSite{propose: func(ctx context.Context, _ metadata.Change) (metadata.Result, error) {
+			close(writing)
+			<-ctx.Done()
+			return metadata.Result{}, ctx.Err()
+		}}
+		c := newCursors(Config{File: new(config.Config), Store: store, Site: site, Replicas: replicas, Quorum: quorum, Logger: slog.New(slog.DiscardHandler)})
+		c.drainer = drainer
 		var running sync.WaitGroup
 		t.Cleanup(running.Wait)
 		running.Go(func() { _ = replicas.Run(t.Context()) })
@@ -95,7 +90,7 @@ func TestDrainStopsDuringWrite(t *testing.T) {
 		await.True(t, func() bool { return countDrains(drainer, 1) == 1 }, "the drain to start")
 		c.Put(drain.StateKey(p), []byte("at"))
 		<-writing
-		unassigned.Store(true)
+		site.drainsNothing.Store(true)
 		await.True(t, func() bool { return countDrains(drainer, 1) == 0 }, "the drain to stop")
 	})
 }

@@ -3,11 +3,15 @@ package uplink
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"path/filepath"
 	"slices"
 	"time"
 
+	"math/rand/v2"
+
 	"cistern/agent/config"
+	"cistern/bridge/auth/certs"
 	"cistern/bridge/downlink/kafkasource"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/mqttsink"
@@ -17,10 +21,25 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// TryUpstream checks whether the upstream provides what the config needs; see package preflight. An uplink
-// must be configured, and o must not be open. It returns the same errors as CheckUplink; problems with the
-// upstream are listed in the report.
-func (o *Upstream) TryUpstream(ctx context.Context) (preflight.Report, error) {
+// forCheck returns an Upstream without a gateway. All it can do is create a sink.
+func forCheck(c *config.Config) *Upstream {
+	instanceID := fmt.Sprintf("%08x", rand.Uint32()) // for the default MQTT client ID; same length as a real one
+	return &Upstream{config: c, cfg: Config{InstanceID: instanceID, Credentials: new(certs.CredentialSet)}, log: slog.New(slog.DiscardHandler)}
+}
+
+func (o *Upstream) isCheck() bool { return o.store == nil }
+
+// Check returns an error if the uplink's templates, certificates or password files can't be used.
+func Check(c *config.Config) error {
+	_, err := forCheck(c).newSink()
+	return err
+}
+
+// Try connects to the upstream in c, which must configure one, and reports whether it provides what the config needs;
+// see package preflight. It returns the same errors as Check. It needs a working uplink, so starting or reconfiguring a
+// gateway must never depend on it.
+func Try(ctx context.Context, c *config.Config) (preflight.Report, error) {
+	o := forCheck(c)
 	sink, err := o.newSink()
 	if err != nil {
 		return preflight.Report{}, err

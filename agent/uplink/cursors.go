@@ -3,7 +3,6 @@ package uplink
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,7 +13,6 @@ import (
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
-	"cistern/segstore/replica"
 )
 
 // These control how often drain positions are written. After a crash, the next drainer searches the upstream for
@@ -33,22 +31,11 @@ const (
 	minCursorInterval = 10 * time.Second
 )
 
-// CursorsConfig is the configuration of Cursors.
-type CursorsConfig struct {
-	Store    *segstore.Store
-	Replicas *replica.Manager
-	Quorum   metadata.Quorum
-	// Propose changes the site's metadata. It returns an error if the change was rejected, or may not have
-	// been applied.
-	Propose func(context.Context, metadata.Change) (metadata.Result, error)
-	// EffectiveConfig returns the config with which this gateway stores one of the site's streams.
-	EffectiveConfig func(metadata.StreamConfig) metadata.StreamConfig
-	// Add and Remove are the methods of the drain.Drainer. Only Run calls them.
-	Add        func(drain.Log, drain.ProducerSession) error
-	Remove     func(metadata.PartitionID) (ended <-chan struct{})
-	LiveFirst  bool // the drain uses drain.OrderLiveFirst
-	Standalone bool // the gateway is standalone
-	Logger     *slog.Logger
+// drainer drains the logs that it is given. See [drain.Drainer].
+type drainer interface {
+	Add(drain.Log, drain.ProducerSession) error
+	Remove(metadata.PartitionID) (ended <-chan struct{})
+	Cursor(metadata.PartitionID) (next int64, ok bool)
 }
 
 // Cursors stores the drain's cursors in the site's metadata, so that a partition's next drainer resumes where
@@ -62,7 +49,8 @@ type CursorsConfig struct {
 // A log that no other gateway can ever drain keeps its cursor in the journal, where the next commit usually
 // saves it for free; see isLocal.
 type Cursors struct {
-	cfg      CursorsConfig
+	cfg      Config
+	drainer  drainer        // nil without an uplink
 	stopping sync.WaitGroup // drains that are being stopped
 	stopped  chan struct{}  // signaled when one has stopped
 
@@ -96,8 +84,8 @@ type activeDrain struct {
 	first bool // the site has no cursor for the partition, or one from an earlier generation
 }
 
-// NewCursors returns the cursors of a gateway. Nothing is drained until Run is called.
-func NewCursors(cfg CursorsConfig) *Cursors {
+// newCursors returns the cursors of a gateway. Nothing is drained until Run is called.
+func newCursors(cfg Config) *Cursors {
 	now := time.Now()
 	return &Cursors{cfg: cfg, stopped: make(chan struct{}, 1), drains: map[metadata.PartitionID]*activeDrain{}, leaderAt: now, lastWrite: now, due: now.Add(cursorInterval)}
 }
@@ -115,7 +103,7 @@ func parseStateKey(key string) (metadata.PartitionID, error) {
 // isLocal reports whether only this gateway can drain p: its log is orphaned and not adopted, or the gateway is
 // standalone.
 func (c *Cursors) isLocal(p metadata.PartitionID) bool {
-	return c.cfg.Standalone || metadata.IsGatewayLocal(p.Stream)
+	return c.cfg.Site.IsStandalone() || metadata.IsGatewayLocal(p.Stream)
 }
 
 // Get implements drain.State.
@@ -194,7 +182,7 @@ func (c *Cursors) PutSync(key string, value []byte) error {
 	d.latest = nil // it is older than value
 	put := d.change(p, value, d.seq)
 	c.mu.Unlock()
-	_, err = c.cfg.Propose(context.Background(), metadata.Change{PutDrain: &put})
+	_, err = c.cfg.Site.Propose(context.Background(), metadata.Change{PutDrain: &put})
 	return err
 }
 
@@ -293,7 +281,7 @@ func (c *Cursors) writeLocal() {
 func (c *Cursors) WriteLast(ctx context.Context) { c.writeAll(ctx, c.writeToSite) }
 
 func (c *Cursors) writeToSite(ctx context.Context, puts []metadata.PutDrain) error {
-	_, err := c.cfg.Propose(ctx, metadata.Change{PutDrains: &metadata.PutDrains{Drains: puts}})
+	_, err := c.cfg.Site.Propose(ctx, metadata.Change{PutDrains: &metadata.PutDrains{Drains: puts}})
 	if err != nil {
 		c.cfg.Logger.Debug("drain positions were not written to the site", "error", err)
 		if slices.ContainsFunc(puts, func(p metadata.PutDrain) bool { return metadata.IsAdopted(p.Partition.Stream) }) {

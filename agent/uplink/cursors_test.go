@@ -22,7 +22,7 @@ import (
 // Positions are split into changes that stay below the size limits. After a write, only newer positions
 // remain.
 func TestUnwrittenPositions(t *testing.T) {
-	c := &Cursors{cfg: CursorsConfig{Store: openStore(t, vfstest.NewPowerCut())}, drains: map[metadata.PartitionID]*activeDrain{}}
+	c := &Cursors{cfg: Config{Store: openStore(t, vfstest.NewPowerCut()), Site: new(fakeSite)}, drains: map[metadata.PartitionID]*activeDrain{}}
 	if changes := c.unwritten(); len(changes) != 0 {
 		t.Fatalf("without a drain: got %d changes, want none", len(changes))
 	}
@@ -92,7 +92,7 @@ func TestUnwrittenPositions(t *testing.T) {
 // The final positions are written once on shutdown. If that fails, they are kept.
 func TestWriteLastPositions(t *testing.T) {
 	p := metadata.PartitionID{Stream: "s"}
-	c := &Cursors{cfg: CursorsConfig{Store: openStore(t, vfstest.NewPowerCut())}, drains: map[metadata.PartitionID]*activeDrain{p: {}}}
+	c := &Cursors{cfg: Config{Store: openStore(t, vfstest.NewPowerCut()), Site: new(fakeSite)}, drains: map[metadata.PartitionID]*activeDrain{p: {}}}
 	c.Put("drain/s/0", []byte("at"))
 	writes := 0
 	for _, err := range []error{errors.New("no majority"), nil, nil} {
@@ -130,7 +130,7 @@ func forEachGateway(t *testing.T, name string, test func(*testing.T, *drainingGa
 				g := &drainingGateway{t: t, disk: vfstest.NewPowerCut(), site: make(chan []byte, 10_000)}
 				store := newStore(t, g.disk, 1)
 				g.commits = store.Commits()
-				g.cursors = NewCursors(CursorsConfig{Store: store, Standalone: standalone, Propose: g.propose, Logger: slog.New(slog.DiscardHandler)})
+				g.cursors = newCursors(Config{Store: store, Site: &fakeSite{isStandalone: standalone, propose: g.propose}, Logger: slog.New(slog.DiscardHandler)})
 				g.cursors.drains[metadata.PartitionID{Stream: "s"}] = &activeDrain{}
 				go g.cursors.writePeriodically(t.Context())
 				time.Sleep(checkInterval / 2) // never act at the instant of a check

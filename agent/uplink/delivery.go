@@ -25,9 +25,7 @@ func (o *Upstream) deletedDeadLetters() int64 {
 // different times, so a partition that changes hands could otherwise be in none of them.
 func (o *Upstream) delivery(d *api.Document, now time.Time) api.Delivery {
 	out := api.Delivery{HasDeadLetters: d.DLQ != nil, DeletedDeadLetters: o.deletedDeadLetters()}
-	if !o.cfg.Standalone && !o.site.IsOutside() {
-		out.Members = len(o.site.Image().Members)
-	}
+	out.Members = len(o.site.SharedImage().Members)
 	upTo, bytes := now, 0
 	for _, log := range o.store.Logs() {
 		isDrained := o.isForUpstream(log)

@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"cmp"
 	"time"
 
 	"cistern/bridge/downlink"
@@ -36,12 +37,7 @@ func (o *Upstream) CommandSource() (downlink.Source, error) {
 }
 
 // siteID implements kafkasource.Source.SiteID.
-func (o *Upstream) siteID() string {
-	if o.cfg.Standalone {
-		return o.cfg.InstanceID
-	}
-	return o.site.Image().Site
-}
+func (o *Upstream) siteID() string { return cmp.Or(o.site.ID(), o.cfg.InstanceID) }
 
 // commandGroup returns the consumer group that stores a site's position in its commands topic. The name is
 // stored upstream, so it must not change.

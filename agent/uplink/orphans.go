@@ -19,16 +19,6 @@ import (
 	"cistern/segstore/replica"
 )
 
-// OrphansConfig is the configuration of Orphans.
-type OrphansConfig struct {
-	CursorsConfig
-	Cursors *Cursors       // this gateway's cursors
-	Drain   *drain.Drainer // nil without an uplink
-	// PeerDrain returns the state of a gateway's uplink, as in status.Uplink.State, and whether its drain has
-	// stopped. For NoNode, or a gateway that is not alive, the state is status.UplinkDown.
-	PeerDrain func(metadata.NodeID) (uplink string, stopped bool)
-}
-
 // Orphans manages a gateway's orphaned streams: logs from before it joined its site, and logs that the site
 // continued without.
 //
@@ -38,7 +28,8 @@ type OrphansConfig struct {
 // like any other, but ahead of the newer records of its original stream. Until then, and on a standalone
 // gateway, only this gateway drains it.
 type Orphans struct {
-	cfg      OrphansConfig
+	cfg      Config
+	cursors  *Cursors
 	rejected map[string]bool           // orphaned streams that the site would not adopt; only Update uses it
 	drained  map[string]*drainedStream // adopted streams without a backlog; only Update uses it
 
@@ -49,9 +40,8 @@ type Orphans struct {
 	stuckSince map[metadata.PartitionID]time.Time // see orphanWaitTimeout
 }
 
-// NewOrphans returns the orphans of a gateway.
-func NewOrphans(cfg OrphansConfig) *Orphans {
-	return &Orphans{cfg: cfg, rejected: map[string]bool{}, drained: map[string]*drainedStream{}, stuckSince: map[metadata.PartitionID]time.Time{}}
+func newOrphans(cfg Config, cursors *Cursors) *Orphans {
+	return &Orphans{cfg: cfg, cursors: cursors, rejected: map[string]bool{}, drained: map[string]*drainedStream{}, stuckSince: map[metadata.PartitionID]time.Time{}}
 }
 
 // Run calls Update repeatedly until ctx is canceled.
@@ -97,7 +87,7 @@ func (o *Orphans) siteImage() (image *metadata.Image, isMember bool) {
 	self, incarnation := o.cfg.Replicas.Self()
 	image = o.cfg.Replicas.Image()
 	registered := incarnation > 0 && image.Incarnation(self) == incarnation
-	return image, registered && !o.cfg.Standalone && !image.Members[self].Fenced
+	return image, registered && !o.cfg.Site.IsStandalone() && !image.Members[self].Fenced
 }
 
 func (o *Orphans) logs(c metadata.StreamConfig) []*segstore.Log {
@@ -133,12 +123,12 @@ func (o *Orphans) updateLocal(ctx context.Context, c metadata.StreamConfig) erro
 		return nil
 	case mayAdopt && slices.ContainsFunc(logs, hasBacklog):
 		return o.offer(ctx, c, logs)
-	case o.cfg.Drain == nil:
+	case o.cursors.drainer == nil:
 		return nil
 	}
 	for _, log := range logs {
-		if _, drained := o.cfg.Drain.Cursor(log.Partition()); !drained {
-			if err := o.cfg.Add(log, o.session(log)); err != nil {
+		if _, drained := o.cursors.drainer.Cursor(log.Partition()); !drained {
+			if err := o.cursors.drainer.Add(log, o.session(log)); err != nil {
 				return err
 			}
 		}
@@ -154,12 +144,12 @@ func (o *Orphans) session(log *segstore.Log) drain.ProducerSession {
 
 // stopDrains stops this gateway's drains of these logs, and waits until their cursors are saved.
 func (o *Orphans) stopDrains(logs []*segstore.Log) {
-	if o.cfg.Drain == nil {
+	if o.cursors.drainer == nil {
 		return
 	}
 	var ended []<-chan struct{}
 	for _, log := range logs {
-		ended = append(ended, o.cfg.Remove(log.Partition()))
+		ended = append(ended, o.cursors.drainer.Remove(log.Partition()))
 	}
 	for _, done := range ended {
 		<-done
@@ -210,7 +200,7 @@ func (o *Orphans) AwaitAdoption(ctx context.Context) {
 		isOrphan := metadata.IsOrphan(c.Name) && c.Drains()
 		return isOrphan && o.cfg.Replicas.Image().Streams[c.Name] == nil && slices.ContainsFunc(o.logs(c), hasBacklog)
 	}
-	for !o.cfg.Standalone && ctx.Err() == nil && slices.ContainsFunc(o.cfg.Store.Streams(), unknown) {
+	for !o.cfg.Site.IsStandalone() && ctx.Err() == nil && slices.ContainsFunc(o.cfg.Store.Streams(), unknown) {
 		_ = retry.Await(ctx, applied)
 	}
 }
@@ -219,7 +209,7 @@ func (o *Orphans) AwaitAdoption(ctx context.Context) {
 // longer has.
 func (o *Orphans) updateAdopted(ctx context.Context, c metadata.StreamConfig) error {
 	image, isMember := o.siteImage()
-	if !isMember || image.Streams[c.Name] != nil || o.cfg.Cursors.isDraining(c.Name) {
+	if !isMember || image.Streams[c.Name] != nil || o.cursors.isDraining(c.Name) {
 		return nil
 	}
 	if deleted, err := o.cfg.Replicas.RemoveDeleted(c.Name); deleted {
@@ -227,7 +217,7 @@ func (o *Orphans) updateAdopted(ctx context.Context, c metadata.StreamConfig) er
 	}
 	adopt, err := o.adoption(c)
 	if err == nil {
-		_, err = o.cfg.Propose(ctx, metadata.Change{Adopt: adopt})
+		_, err = o.cfg.Site.Propose(ctx, metadata.Change{Adopt: adopt})
 	}
 	if !errors.Is(err, metadata.ErrNotAllowed) && !errors.Is(err, metadata.ErrInvalid) {
 		return err // it is adopted, or may be
@@ -268,7 +258,7 @@ func (o *Orphans) deleteFinished(ctx context.Context) error {
 		if !metadata.IsAdopted(name) || !o.isFinished(image, s) {
 			continue
 		}
-		_, err := o.cfg.Propose(ctx, metadata.Change{DeleteStream: &metadata.DeleteStream{Name: name}})
+		_, err := o.cfg.Site.Propose(ctx, metadata.Change{DeleteStream: &metadata.DeleteStream{Name: name}})
 		if err != nil && !errors.Is(err, metadata.ErrUnknownPartition) {
 			return err
 		}
@@ -380,8 +370,8 @@ func (o *Orphans) older() (offering string, image *metadata.Image, pending []met
 func (o *Orphans) canDrain(image *metadata.Image, p metadata.PartitionID) bool {
 	self, _ := o.cfg.Replicas.Self()
 	drainer, _, _ := image.Drainer(p)
-	ownUplink, _ := o.cfg.PeerDrain(self)
-	uplink, stopped := o.cfg.PeerDrain(drainer)
+	ownUplink, _ := o.cfg.Site.PeerDrain(self)
+	uplink, stopped := o.cfg.Site.PeerDrain(drainer)
 	working := uplink == status.UplinkUp && !stopped && !drain.IsPaused(image.Drains[p].Cursor)
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -83,7 +83,7 @@ type replayPlan struct {
 // planReplay asks all gateways for their partitions. It returns an error unless every partition has a gateway
 // to replay it.
 func (o *Upstream) planReplay(ctx context.Context, stream string) (*replayPlan, error) {
-	if o.Drain == nil && o.cfg.Standalone {
+	if o.Drain == nil && o.site.IsStandalone() {
 		return nil, api.ErrNoUplink
 	}
 	wanted, err := o.drainedPartitions(stream, api.AllPartitions)
@@ -120,7 +120,7 @@ func (o *Upstream) queryReplayable(ctx context.Context, q api.ReplayableQuery) [
 	own.Response, own.Err = o.ListReplayable(ctx, q)
 	var others []string
 	for _, m := range o.site.Image().Members {
-		if m.Name != own.Gateway && !o.cfg.Standalone {
+		if m.Name != own.Gateway {
 			others = append(others, m.Name)
 		}
 	}
@@ -166,7 +166,7 @@ func (o *Upstream) ListReplayable(ctx context.Context, q api.ReplayableQuery) (a
 	defer unlock()
 	for _, log := range o.store.Logs() {
 		if p := log.Partition(); isReplayed(p.Stream, q.Stream) && o.drainsHere(p) {
-			all = append(all, api.Replayable{Partition: p, Stored: replay.Describe(log, o.cfg.BootAt)})
+			all = append(all, api.Replayable{Partition: p, Stored: replay.Describe(log, o.cfg.Time.BootAt)})
 		}
 	}
 	return all, nil
@@ -233,7 +233,7 @@ func (o *Upstream) replayAll(ctx context.Context, r api.ReplayRequest, plan *rep
 			mu.Lock()
 			defer mu.Unlock()
 			parts[i] = p.ReplayProgress
-			if p.WaitReason != "" && !o.cfg.Standalone {
+			if p.WaitReason != "" && !o.site.IsStandalone() {
 				parts[i].WaitReason = fmt.Sprintf("at %s: %s", gateways[i], p.WaitReason)
 			}
 		})
@@ -274,7 +274,7 @@ func (o *Upstream) replayLocal(ctx context.Context, r api.ReplayRequest, report 
 	}
 	defer unlock()
 	c := replay.Config{
-		ID: r.ID, Selection: replay.Selection{Topic: r.Topic, Since: r.Since, Until: r.Until, BootAt: o.cfg.BootAt},
+		ID: r.ID, Selection: replay.Selection{Topic: r.Topic, Since: r.Since, Until: r.Until, BootAt: o.cfg.Time.BootAt},
 		Sink: linkedSink{o.sink, o}, Limiter: o.limiter, Envelope: o.config.Uplink.Envelope,
 		Paused: func(p metadata.PartitionID) bool { return drain.IsPaused(o.Cursors.Get(drain.StateKey(p))) },
 	}

@@ -59,7 +59,7 @@ func (o *Upstream) drainer(p metadata.PartitionID) string {
 		return o.config.Gateway.Name
 	}
 	image := o.site.Image()
-	if by, _, _ := image.Drainer(p); by != metadata.NoNode && o.cfg.Stream(p.Stream).Drains() {
+	if by, _, _ := image.Drainer(p); by != metadata.NoNode && o.stream(p.Stream).Drains() {
 		return image.NameOf(by)
 	}
 	return ""
@@ -75,7 +75,7 @@ const (
 // PauseDrain handles an api.PauseDrain request. The state is stored in the partition's cursor, so the
 // partition stays paused when another gateway takes over its drain.
 func (o *Upstream) PauseDrain(ctx context.Context, req api.PauseRequest) (response api.PauseResponse, err error) {
-	req.Local = req.Local || o.cfg.Standalone
+	req.Local = req.Local || o.site.IsStandalone()
 	if o.Drain == nil && req.Local {
 		return response, api.ErrNoUplink
 	}
@@ -150,7 +150,7 @@ func (o *Upstream) isDrained(stream string) bool {
 		c, _ := o.store.Stream(stream)
 		return c.Drains()
 	}
-	return o.cfg.Stream(stream).Drains()
+	return o.stream(stream).Drains()
 }
 
 // pauseLocal concurrently pauses or resumes the partitions that this gateway drains.
@@ -211,7 +211,7 @@ func (o *Upstream) SkipDrain(ctx context.Context, req api.SkipRequest) (api.Skip
 	}
 	log := o.store.Log(p)
 	switch {
-	case o.Drain == nil && (o.cfg.Standalone || o.drainer(p) == o.config.Gateway.Name):
+	case o.Drain == nil && (o.site.IsStandalone() || o.drainer(p) == o.config.Gateway.Name):
 		return api.SkipResponse{}, api.ErrNoUplink
 	case o.drainer(p) == "" && o.isDrained(p.Stream):
 		return api.SkipResponse{}, fmt.Errorf("%s: %w", api.DrainedAt{Partition: p.String()}, errDrainNotStarted)

@@ -136,13 +136,14 @@ type faultySite struct {
 	majority, peer error
 }
 
+func (faultySite) IsStandalone() bool                   { return false }
 func (s faultySite) CheckMajority() error               { return s.majority }
 func (s faultySite) Client(string) (*api.Client, error) { return nil, s.peer }
 
 // The operator is sent to the drainer only if it could handle the request.
 func TestSkipAtAnotherGateway(t *testing.T) {
 	a := open(t, threePartitions)
-	a.cfg.Standalone, a.config.Gateway.Name = false, "another"
+	a.config.Gateway.Name = "another"
 	for site, want := range map[faultySite]fault.Code{
 		{Site: a.site}: fault.Conflict,
 		{Site: a.site, majority: fault.Unavailable}: fault.Unavailable,

@@ -21,25 +21,28 @@ const RetiredGrace = 30 * time.Second
 // when a config declares it, or a late record arrives. If it were deleted, a gateway with an older config would
 // create it anew, and the other gateways would drain their logs again as orphans.
 type Retirer struct {
-	cursors  *Cursors
-	image    func() *metadata.Image
-	declares func(stream string) bool
-	since    atomic.Pointer[map[string]time.Time] // the streams that were retired at the last Poll
+	cursors *Cursors
+	cfg     Config
+	since   atomic.Pointer[map[string]time.Time] // the streams that were retired at the last Poll
 }
 
-// NewRetirer returns the Retirer of a gateway. image returns the site's latest metadata, and declares reports
-// whether this gateway's config has a stream.
-func NewRetirer(cursors *Cursors, image func() *metadata.Image, declares func(stream string) bool) *Retirer {
-	r := &Retirer{cursors: cursors, image: image, declares: declares}
+func newRetirer(cfg Config, cursors *Cursors) *Retirer {
+	r := &Retirer{cfg: cfg, cursors: cursors}
 	r.since.Store(new(map[string]time.Time))
 	return r
+}
+
+// declares reports whether this gateway's config has a stream.
+func (r *Retirer) declares(stream string) bool {
+	_, declared := r.cfg.File.Stream(stream)
+	return declared
 }
 
 // IsUndeclaredHere implements drain.Config.IsUndeclared. It ignores the other gateways' configs: after a restart of
 // the whole site, the metadata has their previous ones for a moment, which is enough to recreate a topic.
 func (r *Retirer) IsUndeclaredHere(stream string) bool {
 	origin := metadata.Origin(stream)
-	s := r.image().Streams[origin]
+	s := r.cfg.Site.Image().Streams[origin]
 	return s != nil && s.Config.NeedsDeclaration() && !r.declares(origin)
 }
 
@@ -50,7 +53,7 @@ func (r *Retirer) isUndeclared(image *metadata.Image, stream string) bool {
 
 // IsRetired reports whether no config declares a stream, and this gateway knows of no backlog in it.
 func (r *Retirer) IsRetired(stream string) bool {
-	image := r.image()
+	image := r.cfg.Site.Image()
 	if !r.isUndeclared(image, stream) {
 		return false
 	}
@@ -65,7 +68,7 @@ func (r *Retirer) IsRetired(stream string) bool {
 // isDrained reports whether a partition's local log has no backlog according to the stored cursor, which is where
 // the next drainer would start, even if retention has emptied the log.
 func (r *Retirer) isDrained(image *metadata.Image, p metadata.PartitionID) bool {
-	store := r.cursors.cfg.Store
+	store := r.cfg.Store
 	log := store.Log(p)
 	if c, _ := store.Stream(p.Stream); log == nil || !c.Drains() || log.EndOffset() == 0 {
 		return true
@@ -86,9 +89,9 @@ func (r *Retirer) isDrained(image *metadata.Image, p metadata.PartitionID) bool 
 func (r *Retirer) Image() *metadata.Image {
 	retired := *r.since.Load()
 	if len(retired) == 0 {
-		return r.image()
+		return r.cfg.Site.Image()
 	}
-	image := *r.image()
+	image := *r.cfg.Site.Image()
 	image.Streams = maps.Clone(image.Streams)
 	for name := range retired {
 		delete(image.Streams, name)
@@ -99,14 +102,14 @@ func (r *Retirer) Image() *metadata.Image {
 // Poll expires the records of retired streams, up to the offset that neededFrom returns for each log. A stream with
 // drain = false keeps its retention, since the site has the only copy. Call Poll every few seconds, from one goroutine.
 func (r *Retirer) Poll(neededFrom func(*segstore.Log) int64) {
-	image, before, since := r.image(), *r.since.Load(), map[string]time.Time{}
+	image, before, since := r.cfg.Site.Image(), *r.since.Load(), map[string]time.Time{}
 	for name := range image.Streams {
 		if r.IsRetired(name) {
 			since[name] = cmp.Or(before[name], time.Now())
 		}
 	}
 	r.since.Store(&since)
-	store := r.cursors.cfg.Store
+	store := r.cfg.Store
 	for _, log := range store.Logs() {
 		p := log.Partition()
 		if c, _ := store.Stream(p.Stream); !c.Drains() || !r.isUndeclared(image, p.Stream) {

@@ -170,7 +170,7 @@ func (o *Upstream) retryCursor(s *rejectedSet, id metadata.PartitionID) []byte {
 // that have dead letters.
 func (o *Upstream) RetryDrain(ctx context.Context, req api.RetryRequest) (response api.RetryResponse, err error) {
 	var others []string
-	if !o.cfg.Standalone && !req.Local {
+	if !req.Local {
 		others = o.site.PeersWithDeadLetters()
 	}
 	if o.Drain == nil && len(others) == 0 {

@@ -77,9 +77,9 @@ func isFromEarlierGeneration(d metadata.Drain, leaderEpoch int32) bool {
 	return len(d.Cursor) == 0 || d.LeaderEpoch/metadata.EpochGap < leaderEpoch/metadata.EpochGap
 }
 
-// RestoreReleased sets the released offset of a site's log from the cursor that SaveCursors saved. Call it
+// restoreReleased sets the released offset of a site's log from the cursor that SaveCursors saved. Call it
 // before the replicas run; they learn later offsets from the drainer.
-func RestoreReleased(store *segstore.Store, log *segstore.Log) error {
+func restoreReleased(store *segstore.Store, log *segstore.Log) error {
 	saved := store.State().Get(drain.StateKey(log.Partition()))
 	if len(saved) == 0 {
 		return nil

@@ -12,12 +12,6 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// CheckUplink returns an error if the uplink's templates, certificates or password files can't be used.
-func (o *Upstream) CheckUplink() error {
-	_, err := o.newSink()
-	return err
-}
-
 // newSink sets up the proxy, and returns the sink for the upstream, or nil if there is none. It does not connect yet.
 func (o *Upstream) newSink() (sink drain.Sink, err error) {
 	if o.network.Proxy, err = openProxy(o.cfg.Credentials, &o.config.Uplink.Proxy); err != nil {
@@ -50,7 +44,7 @@ func (o *Upstream) kafkaConfig() (kafkasink.Config, error) {
 		return kafkasink.Config{}, err
 	}
 	var state drain.State
-	if o.store != nil { // a check opens no store
+	if !o.isCheck() {
 		state = o.store.State()
 	}
 	mode, err := kafkasink.ParseMode(k.Mode)
@@ -82,14 +76,17 @@ func (o *Upstream) streamTopic(stream string) string {
 // topicPartitions returns the partition count for a stream's topic: the highest count among the stream, its
 // orphaned logs and the streams that share the topic.
 func (o *Upstream) topicPartitions(stream string) int32 {
-	own := o.cfg.Stream(stream)
+	own, _ := o.config.Stream(stream)
+	if !o.isCheck() {
+		own = o.stream(stream)
+	}
 	n := own.Partitions
 	for _, c := range o.config.Streams {
 		if c.Drains() && o.config.TopicOf(c) == o.config.TopicOf(own) {
 			n = max(n, c.Partitions)
 		}
 	}
-	if o.store == nil { // a check opens no store
+	if o.isCheck() {
 		return n
 	}
 	for _, c := range o.store.Streams() {
@@ -116,8 +113,12 @@ func (o *Upstream) newMQTTSink() (drain.Sink, error) {
 	c := mqttsink.Config{
 		URL: m.URL, ClientID: o.ClientID(), User: m.User,
 		Prefix: m.Prefix, Space: m.Space, QoS: m.QoS, Window: m.Window, Dial: o.dial, Logger: o.log,
-		Origin: o.cfg.Origin, ALPN: m.ALPN, Protocol: m.Protocol, KeepAlive: m.KeepAlive, Current: o.cfg.IsRetained,
+		ALPN: m.ALPN, Protocol: m.Protocol, KeepAlive: m.KeepAlive,
 		Retain: m.Retain && !o.config.Uplink.Envelope, // an envelope is never empty, so it could not delete a retained message
+	}
+	if !o.isCheck() {
+		c.Origin = o.site.Origin
+		c.Current = o.cfg.Retained.IsCurrent
 	}
 	creds, err := o.cfg.Credentials.Open(m.TLS, m.PasswordFile)
 	if err != nil {

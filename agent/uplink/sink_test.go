@@ -13,7 +13,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"cistern/bridge/auth/certs"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -52,7 +51,7 @@ func TestUplinkSecretsMissing(t *testing.T) {
 		"[uplink.mqtt]\nurl = 'mqtt://127.0.0.1:1'\nuser = 'u'\npassword_file = '/nowhere'\n",
 		"[uplink.mqtt]\nurl = 'mqtts://127.0.0.1:1'\n[uplink.mqtt.tls]\nca_file = '/nowhere'\n",
 	} {
-		if err := New(Config{File: newConfig(t, toml), Credentials: new(certs.CredentialSet)}).CheckUplink(); err == nil || !strings.Contains(err.Error(), "/nowhere") {
+		if err := Check(newConfig(t, toml)); err == nil || !strings.Contains(err.Error(), "/nowhere") {
 			t.Errorf("%s: got %v, want an error for /nowhere", toml, err)
 		}
 	}

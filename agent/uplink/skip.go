@@ -57,7 +57,7 @@ func (o *Upstream) searchLocal(ctx context.Context, q api.BacklogQuery) (page ap
 	if err != nil {
 		return page, err
 	}
-	selection := replay.Selection{Topic: q.Topic, Since: q.Since, Until: q.Until, BootAt: o.cfg.BootAt}
+	selection := replay.Selection{Topic: q.Topic, Since: q.Since, Until: q.Until, BootAt: o.cfg.Time.BootAt}
 	search := replay.BacklogSearch{Selection: selection, Log: source.Log, Backlog: source.Backlog, Skipped: source.Skipped}
 	next, err := search.Run(ctx, q.At.Offset, searchPageTime)
 	if err != nil {

@@ -92,9 +92,6 @@ func (o *Upstream) streams() (all []metadata.StreamConfig) {
 	for _, c := range o.site.Streams() {
 		all = append(all, o.site.EffectiveConfig(c))
 	}
-	if o.cfg.Standalone { // the status of a table is that of its replicas
-		all = slices.DeleteFunc(all, func(c metadata.StreamConfig) bool { return metadata.IsTable(c.Name) })
-	}
 	for _, c := range o.store.Streams() {
 		isOrphan := metadata.IsOrphan(c.Name) || o.site.IsOutside() && !metadata.IsReserved(c.Name)
 		listed := metadata.IsAdopted(c.Name) && o.site.Image().Streams[c.Name] != nil

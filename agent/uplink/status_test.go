@@ -71,8 +71,10 @@ type siteWithImage struct {
 	image *metadata.Image
 }
 
-func (s siteWithImage) Image() *metadata.Image { return s.image }
-func (siteWithImage) IsOutside() bool          { return false }
+func (s siteWithImage) Image() *metadata.Image       { return s.image }
+func (s siteWithImage) SharedImage() *metadata.Image { return s.image }
+func (siteWithImage) IsStandalone() bool             { return false }
+func (siteWithImage) IsOutside() bool                { return false }
 
 func (s siteWithImage) Streams() (all []metadata.StreamConfig) {
 	for _, stream := range s.image.Streams {
@@ -104,7 +106,7 @@ func TestAdoptedStreamWithoutHighWatermark(t *testing.T) {
 		synctest.Wait()
 
 		var d api.Document
-		New(Config{File: &config.Config{}, Store: store, Site: siteWithImage{image: image}, Replicas: replicas, Logger: sinktest.Logger()}).Describe(&d)
+		newUpstream(Config{File: &config.Config{}, Store: store, Site: siteWithImage{image: image}, Replicas: replicas, Logger: sinktest.Logger()}).Describe(&d)
 		if len(d.Streams) != 1 || d.Streams[0].Partitions[0].HighWatermark != 0 {
 			t.Errorf("got streams %+v, want the adopted one, with its record above the high watermark", d.Streams)
 		}

@@ -27,30 +27,41 @@ import (
 // Config configures an Upstream.
 type Config struct {
 	File        *config.Config // the gateway's configuration
-	Store       *segstore.Store
-	Journal     segstore.Config                         // config of Store; the DLQ's is derived from it
-	Stream      func(name string) metadata.StreamConfig // the configuration in effect; zero if there is no such stream
-	BootAt      func(boot string) (int64, bool)         // see rebatch.Config
-	ExpectsTime func() bool                             // see drain.Config
-	Origin      func() string                           // see record.Origin
-	InstanceID  string                                  // identifies this data directory on this host
-	IsRetained  func(topic string, payload []byte) bool // see mqttsink.Config.Current
+	InstanceID  string         // identifies this data directory on this host
 	Credentials *certs.CredentialSet
-	Now         func() time.Time // for the uplink's schedule and daily budget; nil means time.Now
 	Logger      *slog.Logger
 
-	Standalone bool // the gateway is standalone
-
-	// These are nil if the Upstream will not be opened.
+	Store    *segstore.Store
+	Journal  segstore.Config // config of Store; the DLQ's is derived from it
 	Site     Site
 	Replicas *replica.Manager
 	Quorum   metadata.Quorum
+	Retained Retained
+	Time     Timekeeper
+	Now      func() time.Time // for the uplink's schedule and daily budget; nil means time.Now
+}
+
+// Retained holds the site's retained messages.
+type Retained interface {
+	// IsCurrent implements mqttsink.Config.Current.
+	IsCurrent(topic string, payload []byte) bool
+}
+
+// Timekeeper dates the records that arrived before the clock was set. It is implemented by clock.Timekeeper.
+type Timekeeper interface {
+	BootAt(boot string) (unixMilli int64, ok bool)
+	ExpectsTime() bool
 }
 
 // Site is the gateway's site. It is implemented by site.Site, where the methods are documented.
 type Site interface {
 	api.Gateways
+	ID() string
+	Origin() string
+	IsStandalone() bool
 	Image() *metadata.Image
+	SharedImage() *metadata.Image
+	Stream(name string) (metadata.StreamConfig, bool)
 	Streams() []metadata.StreamConfig
 	EffectiveConfig(metadata.StreamConfig) metadata.StreamConfig
 	IsOutside() bool
@@ -63,7 +74,7 @@ type Site interface {
 
 // Upstream sends a gateway's records upstream. If no uplink is configured, it only tracks their positions.
 type Upstream struct {
-	Drain   *drain.Drainer // nil without an uplink, and before Open
+	Drain   *drain.Drainer // nil without an uplink
 	Cursors *Cursors
 	Orphans *Orphans
 	Retirer *Retirer
@@ -82,36 +93,28 @@ type Upstream struct {
 	silence      silence
 	peersDown    int                       // see hasPeerFailed; used only by Poll
 	peerFailedAt atomic.Pointer[time.Time] // when it last returned true
-	dlq          *dlq                      // empty before Open
-	ages         timeCache                 // of the first undrained records
-	lastDrained  timeCache                 // of the last drained records
-	replaying    chan struct{}             // holds a value while a replay runs here
-}
-
-// New returns an Upstream. Until Open is called, it can only check the uplink's config.
-func New(c Config) *Upstream {
-	o := &Upstream{cfg: c, config: c.File, store: c.Store, site: c.Site, log: c.Logger, dlq: new(dlq), replaying: make(chan struct{}, 1)}
-	cursors := CursorsConfig{
-		Store: c.Store, Replicas: c.Replicas, Quorum: c.Quorum, Standalone: c.Standalone, Logger: c.Logger,
-		Add: o.addDrain, Remove: func(p metadata.PartitionID) <-chan struct{} { return o.Drain.Remove(p) },
-		LiveFirst: c.File.Uplink.Order == config.OrderLiveFirst,
-	}
-	if c.Site != nil {
-		cursors.Propose, cursors.EffectiveConfig = c.Site.Propose, c.Site.EffectiveConfig
-	}
-	o.Cursors = NewCursors(cursors)
-	o.Orphans = NewOrphans(OrphansConfig{CursorsConfig: cursors, Cursors: o.Cursors,
-		PeerDrain: func(n metadata.NodeID) (string, bool) { return c.Site.PeerDrain(n) }})
-	o.Retirer = NewRetirer(o.Cursors, func() *metadata.Image { return c.Site.Image() }, func(stream string) bool {
-		_, declared := c.File.Stream(stream)
-		return declared
-	})
-	return o
+	dlq          *dlq
+	ages         timeCache     // of the first undrained records
+	lastDrained  timeCache     // of the last drained records
+	replaying    chan struct{} // holds a value while a replay runs here
 }
 
 // Open opens the dead-letter queue, creates the drain if an uplink is configured, and releases the records
 // that were already drained. It does not connect yet. The caller must call Close, even after an error.
-func (o *Upstream) Open() error {
+func Open(c Config) (*Upstream, error) {
+	o := newUpstream(c)
+	return o, o.open()
+}
+
+func newUpstream(c Config) *Upstream {
+	o := &Upstream{cfg: c, config: c.File, store: c.Store, site: c.Site, log: c.Logger, dlq: new(dlq), replaying: make(chan struct{}, 1)}
+	o.Cursors = newCursors(c)
+	o.Orphans = newOrphans(c, o.Cursors)
+	o.Retirer = newRetirer(c, o.Cursors)
+	return o
+}
+
+func (o *Upstream) open() error {
 	journal := o.cfg.Journal
 	journal.SegmentBytes = segstore.DefaultSegmentBytes // fits any batch; three of the largest segments would use 192 MiB for one record
 	o.dlq = openDLQ(journal)
@@ -134,9 +137,9 @@ func (o *Upstream) openDrain() error {
 		return nil
 	}
 	o.Drain = drain.New(o.drainConfig())
-	o.advanceRetries() // before other logs can add to the DLQ; see removeUndrained
-	o.Cursors.update() // a standalone gateway has already assigned its partitions
-	o.Orphans.cfg.Drain = o.Drain
+	o.Cursors.drainer = logDrainer{o.Drain, o}    // a cycle: the drain keeps its state in the cursors, which give it its logs
+	o.advanceRetries()                            // before other logs can add to the DLQ; see removeUndrained
+	o.Cursors.update()                            // a standalone gateway has already assigned its partitions
 	return o.Orphans.Update(context.Background()) // before newer logs are drained
 }
 
@@ -217,12 +220,28 @@ func (o *Upstream) addDrain(log drain.Log, session drain.ProducerSession) error 
 	return o.Drain.Add(log, session)
 }
 
+// logDrainer is the drain, with addDrain in place of its Add.
+type logDrainer struct {
+	*drain.Drainer
+	upstream *Upstream
+}
+
+func (d logDrainer) Add(log drain.Log, session drain.ProducerSession) error {
+	return d.upstream.addDrain(log, session)
+}
+
+// stream returns the config in effect for a stream, or the zero value if there is no such stream.
+func (o *Upstream) stream(name string) metadata.StreamConfig {
+	c, _ := o.site.Stream(name)
+	return c
+}
+
 // startSessions starts a producer session for each log of a standalone gateway, before the log accepts
 // records. The disk may be a copy, and its new records must not get the same producer IDs as those of another
 // copy. This is done even without an uplink, which may be configured after the disk was copied. All copies
 // then send the records that they share under the same producer IDs.
 func (o *Upstream) startSessions(logs []*segstore.Log) error {
-	if !o.cfg.Standalone {
+	if !o.site.IsStandalone() {
 		return nil
 	}
 	for _, log := range logs {
@@ -239,7 +258,7 @@ func (o *Upstream) startSessions(logs []*segstore.Log) error {
 
 // codecFor returns the codec of a stream. An orphaned stream uses the codec of its origin.
 func (o *Upstream) codecFor(stream string) metadata.Codec {
-	return o.cfg.Stream(metadata.Origin(stream)).Codec
+	return o.stream(metadata.Origin(stream)).Codec
 }
 
 // addPossibleDuplicates stores a range of records for the POSSIBLE_DUPLICATES warning. A failed write does not stop the
@@ -261,10 +280,10 @@ func (o *Upstream) addRestamped(p metadata.PartitionID, records int64) {
 func (o *Upstream) drainConfig() drain.Config {
 	c := drain.Config{
 		Sink: o.sink, State: o.Cursors, DLQ: o.dlq, Limiter: o.limiter,
-		Shaper: rebatch.New(rebatch.Config{BootAt: o.cfg.BootAt}), ExpectsTime: o.cfg.ExpectsTime,
+		Shaper: rebatch.New(rebatch.Config{BootAt: o.cfg.Time.BootAt}), ExpectsTime: o.cfg.Time.ExpectsTime,
 		Linger: o.config.Uplink.Linger, Envelope: o.config.Uplink.Envelope, AddsIDs: o.config.MQTT.HasHeader(record.HeaderID), Logger: o.log,
 		CutOff: o.Cursors.IsCutOff, AwaitsOlder: o.Orphans.AwaitsOlder, Repairer: o.cfg.Replicas.Repairer(),
-		LaneFor:              func(stream string) string { return o.cfg.Stream(metadata.Origin(stream)).Lane },
+		LaneFor:              func(stream string) string { return o.stream(metadata.Origin(stream)).Lane },
 		IsUndeclared:         o.Retirer.IsUndeclaredHere,
 		OnRestamped:          o.addRestamped,
 		CodecFor:             o.codecFor,
@@ -310,7 +329,7 @@ func (o *Upstream) releaseDrained() error {
 			continue
 		}
 		if !o.Cursors.isLocal(log.Partition()) && !o.site.IsOutside() {
-			if err := RestoreReleased(o.store, log); err != nil {
+			if err := restoreReleased(o.store, log); err != nil {
 				return err
 			}
 			continue
@@ -322,7 +341,7 @@ func (o *Upstream) releaseDrained() error {
 		next, _ := d.Cursor(log.Partition())
 		log.Release(next)
 	}
-	if !o.cfg.Standalone {
+	if !o.site.IsStandalone() {
 		return nil
 	}
 	return o.store.SetWithoutReplicas()

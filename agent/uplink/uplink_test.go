@@ -1,8 +1,10 @@
 package uplink
 
 import (
+	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -10,6 +12,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/config/siteconfig"
 	"cistern/agent/site"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/drain"
@@ -44,6 +47,32 @@ func newConfig(t *testing.T, toml string) *config.Config {
 	return &c
 }
 
+// noHistory knows no boots and no retained messages.
+type noHistory struct{}
+
+func (noHistory) BootAt(string) (int64, bool)   { return 0, false }
+func (noHistory) ExpectsTime() bool             { return false }
+func (noHistory) IsCurrent(string, []byte) bool { return false }
+
+// fakeSite is what Cursors need of a site.
+type fakeSite struct {
+	Site
+	isStandalone  bool
+	drainsNothing atomic.Bool
+	propose       func(context.Context, metadata.Change) (metadata.Result, error)
+}
+
+func (s *fakeSite) IsStandalone() bool { return s.isStandalone }
+
+func (s *fakeSite) Propose(ctx context.Context, c metadata.Change) (metadata.Result, error) {
+	return s.propose(ctx, c)
+}
+
+func (s *fakeSite) EffectiveConfig(c metadata.StreamConfig) metadata.StreamConfig {
+	c.SiteOnly = metadata.Inverted(s.drainsNothing.Load())
+	return c
+}
+
 // today is the time of all gateways, so that the day does not change during a test.
 var today = time.Now()
 
@@ -58,15 +87,14 @@ func openWith(t *testing.T, c *config.Config) *gateway {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, err := site.Open(site.Config{Dir: site.Dir{Config: c, Store: store, Logger: journal.Logger}})
+	s, err := site.Open(site.Config{Dir: site.Dir{Config: c, Store: store, Logger: journal.Logger}, SiteConfig: new(siteconfig.Dir)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	g := &gateway{records: ingest.New(ingest.Config{Store: store}), Upstream: New(Config{
+	g := &gateway{records: ingest.New(ingest.Config{Store: store}), Upstream: newUpstream(Config{
 		File: c, Store: store, Journal: journal, Credentials: new(certs.CredentialSet), Logger: journal.Logger,
-		Stream:     func(name string) metadata.StreamConfig { s, _ := c.Stream(name); return s },
-		Standalone: true, Site: s, Replicas: s.Replicas, Quorum: s.Quorum,
-		Origin: func() string { return "test" }, Now: func() time.Time { return today },
+		Site: s, Replicas: s.Replicas, Quorum: s.Quorum, Time: noHistory{}, Retained: noHistory{},
+		Now: func() time.Time { return today },
 	})}
 	g.close = sync.OnceFunc(func() {
 		g.records.Close()
@@ -76,7 +104,7 @@ func openWith(t *testing.T, c *config.Config) *gateway {
 		}
 	})
 	t.Cleanup(g.close)
-	if err := g.Open(); err != nil {
+	if err := g.open(); err != nil {
 		t.Fatal(err)
 	}
 	return g

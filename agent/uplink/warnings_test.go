@@ -108,7 +108,7 @@ func TestDrainWarnings(t *testing.T) {
 		}
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newUpstream(t)
+				c := newFaultyUpstream(t)
 				test.fault(c)
 				c.checkWarning(t, log, test.bytes, test.want)
 			})
@@ -123,7 +123,7 @@ func noise(bytes int) []byte {
 	return b
 }
 
-func newUpstream(t *testing.T) *faultyUpstream {
+func newFaultyUpstream(t *testing.T) *faultyUpstream {
 	var network kfake.VirtualNetwork
 	fake, err := kfake.NewCluster(kfake.Ports(9092), kfake.ListenFn(network.Listen))
 	if err == nil {

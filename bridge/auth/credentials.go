@@ -13,8 +13,17 @@ type Account struct {
 	Removed    bool   // an operator removed the user, so its certificate is rejected too
 }
 
-// Accounts returns the current [Account] for a user name. A nil Accounts is allowed.
-type Accounts func(user string) Account
+// Accounts holds the users of a site, which change while clients are connected. A nil Accounts is allowed.
+type Accounts interface {
+	// Account returns the current state of a user name.
+	Account(user string) Account
+	// Revision returns a number that increases whenever a user or an ACL may have changed.
+	Revision() uint64
+	// LateAuth is for a server whose listeners do not require a user. It returns nil until the first user is
+	// created. From then on, a client that sends a user name must also send the password, or it would gain that
+	// user's permissions.
+	LateAuth() Authenticator
+}
 
 // Credentials records how an MQTT or Kafka client authenticated. It is not safe for concurrent use.
 type Credentials struct {
@@ -40,7 +49,7 @@ func (l *Credentials) UseCertificate(user string) { l.user = user }
 // verification can take a minute and the password may change in the meantime.
 func (l *Credentials) UsePassword(accounts Accounts, user string) {
 	if accounts != nil {
-		l.user, l.hasPassword, l.passwordID = user, true, accounts(user).PasswordID
+		l.user, l.hasPassword, l.passwordID = user, true, accounts.Account(user).PasswordID
 	}
 }
 
@@ -55,7 +64,7 @@ func (l *Credentials) Check(accounts Accounts) error {
 	if l.user == "" || accounts == nil {
 		return nil
 	}
-	switch a := accounts(l.user); {
+	switch a := accounts.Account(l.user); {
 	case a.Removed, l.hasPassword && a.PasswordID == 0:
 		return ErrUserRemoved
 	case l.hasPassword && a.PasswordID != l.passwordID:

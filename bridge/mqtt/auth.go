@@ -31,8 +31,8 @@ func (s *Server) watchCredentials(ctx context.Context) {
 
 // revision returns a number that increases whenever users, ACLs or certificates may have changed.
 func (s *Server) revision() (sum uint64) {
-	if s.config.Revision != nil {
-		sum = s.config.Revision()
+	if s.config.Accounts != nil {
+		sum = s.config.Accounts.Revision()
 	}
 	for _, l := range s.listeners {
 		if l.certs != nil {
@@ -91,7 +91,7 @@ func (s *Server) isRemoved(o session.Owner) bool {
 	if o.User == "" || s.config.Accounts == nil {
 		return false
 	}
-	a, multiNode := s.config.Accounts(o.User), s.config.WasDisconnected != nil
+	a, multiNode := s.config.Accounts.Account(o.User), s.config.Site != nil
 	hadPassword := s.config.Auth != nil && !o.Certified
 	hasLostPassword := hadPassword && a.PasswordID == 0
 	return a.Removed || hasLostPassword && !multiNode

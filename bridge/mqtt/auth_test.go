@@ -22,15 +22,22 @@ import (
 type directory struct {
 	accounts, denied sync.Map // by user
 	revision         atomic.Uint64
+	lateAuth         auth.Authenticator
 }
 
 func (d *directory) use(c *setup) {
-	c.Auth, c.Access, c.Revision = anyUser{}, d, d.revision.Load
-	c.Accounts = func(user string) auth.Account {
-		a, _ := d.accounts.LoadOrStore(user, auth.Account{PasswordID: 1})
-		return a.(auth.Account)
-	}
+	c.Auth = anyUser{}
+	c.Access = d
+	c.Accounts = d
 }
+
+func (d *directory) Account(user string) auth.Account {
+	a, _ := d.accounts.LoadOrStore(user, auth.Account{PasswordID: 1})
+	return a.(auth.Account)
+}
+
+func (d *directory) Revision() uint64             { return d.revision.Load() }
+func (d *directory) LateAuth() auth.Authenticator { return d.lateAuth }
 
 func (d *directory) set(user string, a auth.Account) {
 	d.accounts.Store(user, a)

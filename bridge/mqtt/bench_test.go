@@ -171,7 +171,7 @@ func BenchmarkIngest(b *testing.B) {
 			}
 			b.Run(fmt.Sprintf("commit=%s/clients=%d/inflight=%d", interval, load[0], load[1]), func(b *testing.B) {
 				app := &intervalAppender{interval: interval}
-				g := start(b, func(c *setup) { c.Appender = app; c.Site = "bench" })
+				g := start(b, func(c *setup) { c.Appender = app; c.SiteName = "bench" })
 				done := make(chan struct{})
 				defer close(done)
 				go app.run(done)

@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"net/netip"
 	"os"
 	"sync"
 	"testing"
@@ -15,6 +16,7 @@ import (
 	"cistern/bridge/record"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/leaktest"
+	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
 
@@ -47,10 +49,21 @@ type gateway struct {
 // setup is the configuration that tests can change.
 type setup struct {
 	Config
-	Routes    []record.Route
-	Site      string
+	RouteList []record.Route // for the default of Config.Routes, like the next two fields
+	SiteName  string
 	ClockMark func(dst []byte, now time.Time) []byte
 }
+
+// fakeSite is a Site whose other gateways do nothing.
+type fakeSite struct {
+	wasDisconnected bool
+	availableAt     time.Time
+}
+
+func (s fakeSite) WasDisconnected(time.Time) bool        { return s.wasDisconnected }
+func (s fakeSite) IsAvailable(metadata.PartitionID) bool { return !time.Now().Before(s.availableAt) }
+func (fakeSite) Relay([]record.Unstored)                 {}
+func (fakeSite) TrackVIP(netip.AddrPort, uint16, bool)   {}
 
 // start starts a server, and stops it at the end of the test.
 func start(t testing.TB, change ...func(*setup)) *gateway {
@@ -66,12 +79,12 @@ func start(t testing.TB, change ...func(*setup)) *gateway {
 	for _, f := range change {
 		f(&config)
 	}
-	if config.Router == nil {
-		router, err := NewRouter(config.Routes, func(string) int32 { return 1 }, config.Site, config.ClockMark)
+	if config.Routes == nil {
+		router, err := NewRouter(config.RouteList, func(string) int32 { return 1 }, config.SiteName, config.ClockMark)
 		if err != nil {
 			t.Fatal(err)
 		}
-		config.Router = func() *Router { return router }
+		config.Routes = router
 	}
 	s := New(config.Config)
 	if err := s.Listen(); err != nil {

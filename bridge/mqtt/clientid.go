@@ -163,7 +163,7 @@ func (s *Server) isDefunct(o session.Owner) bool {
 	}
 	// In a multi-node site, a user that is unknown here may be in another gateway's password file, unless the
 	// name dates from before the site had any users.
-	mayExistOnPeer := s.config.WasDisconnected != nil && o.Principal().User != ""
+	mayExistOnPeer := s.config.Site != nil && o.Principal().User != ""
 	if o.Certified || mayExistOnPeer {
 		return false
 	}

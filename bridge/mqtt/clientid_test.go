@@ -117,7 +117,7 @@ func TestChooseKey(t *testing.T) {
 			c.s.config.Auth = users
 		}
 		if tc.multiNode {
-			c.s.config.WasDisconnected = func(time.Time) bool { return false }
+			c.s.config.Site = fakeSite{}
 		}
 		if got := c.chooseKey(tc.uses); got != tc.want {
 			t.Errorf("%s: got key %q, want %q", name, got, tc.want)

@@ -74,81 +74,98 @@ const (
 	RejectPasswords = "reject" // authentication by name and password is disabled
 )
 
-// Config is the configuration of a Server.
-type Config struct {
-	Listeners []Listener
-	Auth      auth.Authenticator // nil if no users are configured
-	Accounts  auth.Accounts      // also covers certificate users, which do not need Auth
-	// Revision returns a number that increases whenever Accounts or Access may have changed. It may be nil.
-	Revision func() uint64
+// Routes maps topics to partitions. The routes may change while the server runs; a [Router] implements those that don't.
+type Routes interface {
 	// Router is called for each CONNECT. A connection keeps the same Router for its lifetime, so that all of
 	// its records with a given key go to the same partition.
-	Router func() *Router
-	// Routable returns the partitions of all streams that a route could name, whether or not one does. It may
-	// be nil if the routes never change.
-	Routable func() []metadata.PartitionID
-	Appender Appender
-	// Rejected stores messages that cannot be stored in their own stream. They go to partition 0 of
-	// metadata.RejectedStream. If Rejected is nil, they are only counted.
-	Rejected RejectedLog
-	Logs     func(metadata.PartitionID) (fanout.Log, error) // nil to reject every SUBSCRIBE
-	Retained fanout.Retained                                // nil to disable retained messages
-	Version  string                                         // software version, published under $SYS
-	Shares   fanout.Site                                    // nil if shared subscriptions are local to this gateway
-	Sessions session.Store                                  // nil if sessions do not outlive the process
-	Access   auth.Access                                    // nil if every client may use any topic
-	// LateAuth is for a server that has no Auth and whose listeners do not require a user. It returns nil
-	// until the first user is created. From then on, a client that sends a user name must also send the
-	// password, or it would gain that user's permissions. LateAuth may be nil.
-	LateAuth func() auth.Authenticator
-	// ListenerAccess maps each Listener.ACLFile to its ACL.
-	ListenerAccess map[string]auth.Access
+	Router() *Router
+	// Routable returns the partitions of all streams that a later route could name.
+	Routable() []metadata.PartitionID
+}
 
-	Commands Commands // nil to treat records in metadata.CommandsStream like any others
+// Retained holds the retained messages.
+type Retained interface {
+	fanout.Retained
+	// RetainUnstored retains a message that a full disk has rejected.
+	RetainUnstored(record.Unstored)
+}
 
-	DiskQuota *quota.Disk // divides the backlog's disk space among clients; nil if any client may fill it
+// Disks tells whether the site has space for more records; see unstored.go.
+type Disks interface {
+	// MayBeFull reports whether any disk is nearly full. It is called for every message.
+	MayBeFull() bool
+	// IsFull reports whether a partition rejects records with ingest.ErrFull.
+	IsFull(metadata.PartitionID) bool
+}
 
-	// These hooks are used when the disk is full; see unstored.go. Any of them may be nil.
-	MayBeFull func() bool                     // reports whether any disk in the site is nearly full; called for every message
-	Full      func(metadata.PartitionID) bool // reports whether a partition rejects records with ingest.ErrFull
-	Retain    func(record.Unstored)           // retains a rejected message that has the retain flag
-	Relay     func([]record.Unstored)         // passes rejected messages to Server.DeliverUnstored on the other gateways
+// Site connects a server to the other gateways that its clients may use.
+type Site interface {
+	// WasDisconnected reports whether this gateway has been disconnected from them at any point since the given time.
+	WasDisconnected(since time.Time) bool
+	// IsAvailable reports whether a partition has the leader and replicas that it needs to acknowledge records.
+	IsAvailable(metadata.PartitionID) bool
+	// Relay passes messages that a full disk has rejected to their [Server.DeliverUnstored].
+	Relay([]record.Unstored)
+	// TrackVIP is called when a client has authenticated through Config.VirtualIP, and again when that connection
+	// closes. port is the listener's port. It must not block.
+	TrackVIP(client netip.AddrPort, port uint16, open bool)
+}
 
-	// Origin recognizes the site's own records when a client loops them back. They are acknowledged but not
-	// stored.
-	Origin record.Origin
-	// FindLoop returns the URL of a source that would re-ingest the messages that a bridge receives for filter,
-	// or "" if there is none. notificationTopic is the topic on which the bridge reports its state, or "".
-	// FindLoop may be nil.
-	FindLoop func(ctx context.Context, bridge netip.Addr, notificationTopic, filter string) string
+// Bridges describes the gateway's connections to other brokers.
+type Bridges interface {
+	// FindLoop returns the URL of a broker from which the gateway would re-ingest the messages that a remote bridge
+	// receives for filter, or "" if there is none. notificationTopic is where that bridge reports its state, or "".
+	FindLoop(ctx context.Context, bridge netip.Addr, notificationTopic, filter string) string
+	// SysStates maps topics under ConnectionPrefix to functions that return the state of a bridge, or "" if it is
+	// unknown. The functions must not block.
+	SysStates() map[string]func() string
+}
 
-	// WasDisconnected reports whether this gateway has been disconnected from its site at any point since the given
-	// time. Available reports whether a partition has the leader and replicas that it needs to acknowledge
-	// records. Both are nil on a standalone gateway.
-	WasDisconnected func(since time.Time) bool
-	Available       func(metadata.PartitionID) bool
-
-	// VirtualIP is the site's virtual IP, or the zero value if it has none. TrackVIP is called when a
-	// client has authenticated through the virtual IP, and again when that connection closes. port is the
-	// listener's port. TrackVIP must not block.
-	VirtualIP netip.Addr
-	TrackVIP  func(client netip.AddrPort, port uint16, open bool)
-
-	Roster *roster.Roster // remembers the clients that have disconnected; nil for a new one
-
-	QueueQoS0 bool // see fanout.Config.QueueQoS0
-
-	Limits Limits
+// Config is the configuration of a Server. Only Routes and Appender are required.
+type Config struct {
+	Listeners []Listener
+	Limits    Limits
 	// ConnectionMemory is the memory for the state of all connections, in bytes; 0 means 1 GiB. It sets the number of
 	// turns, and can lower the default of Limits.Connections.
 	ConnectionMemory int
 
-	Metrics *metrics.Set // nil for a new set
-	Logger  *slog.Logger // nil for slog.Default()
+	// Who may connect.
+	Auth           auth.Authenticator     // nil if no users are configured
+	Accounts       auth.Accounts          // also covers certificate users, which do not need Auth
+	Access         auth.Access            // nil if every client may use any topic
+	ListenerAccess map[string]auth.Access // by Listener.ACLFile
 
-	// Connections maps topics under ConnectionPrefix to functions that return their retained values. A value
-	// is the state of a bridge, or "" if the state is unknown. The functions must not block.
-	Connections map[string]func() string
+	// Where messages go.
+	Routes   Routes
+	Appender Appender
+	// Rejected stores messages that cannot be stored in their own stream. They go to partition 0 of
+	// metadata.RejectedStream. If Rejected is nil, they are only counted.
+	Rejected  RejectedLog
+	Disks     Disks
+	DiskQuota *quota.Disk // divides the backlog's disk space among clients; nil if any client may fill it
+	// Origin recognizes the site's own records when a client loops them back. They are acknowledged but not
+	// stored.
+	Origin record.Origin
+
+	// What subscribers receive.
+	Logs      func(metadata.PartitionID) (fanout.Log, error) // nil to reject every SUBSCRIBE
+	Retained  Retained                                       // nil to disable retained messages
+	Shares    fanout.Site                                    // nil if shared subscriptions are local to this gateway
+	Sessions  session.Store                                  // nil if sessions do not outlive the process
+	Commands  Commands                                       // nil to treat records in metadata.CommandsStream like any others
+	QueueQoS0 bool                                           // see fanout.Config.QueueQoS0
+	Version   string                                         // software version, published under $SYS
+
+	// Other gateways and brokers.
+	Site      Site       // nil on a standalone gateway
+	VirtualIP netip.Addr // of Site; the zero value if it has none
+	Bridges   Bridges
+
+	// What operators see.
+	Problems *Problems
+	Roster   *roster.Roster // remembers the clients that have disconnected
+	Metrics  *metrics.Set
+	Logger   *slog.Logger // nil for slog.Default()
 }
 
 // MaxPacketBytes is both the default and the upper bound for Limits.PacketBytes. The record for a packet of

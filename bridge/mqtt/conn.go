@@ -189,13 +189,13 @@ const (
 // this gateway was disconnected from its site. In either case the client may have connected to another
 // gateway.
 func (c *conn) markIfOverdue(now time.Time) {
-	gap, wasDisconnected := now.Sub(c.clock.lastRead), c.s.config.WasDisconnected
+	gap := now.Sub(c.clock.lastRead)
 	if c.keepAlive > 0 && gap >= c.keepAlive {
 		c.clock.overdue = true
 		return
 	}
 	longGap := gap >= settleDelay && !c.clock.lastRead.IsZero()
-	if longGap && wasDisconnected != nil && wasDisconnected(c.clock.lastRead) {
+	if site := c.s.config.Site; longGap && site != nil && site.WasDisconnected(c.clock.lastRead) {
 		c.clock.overdue = true
 	}
 }

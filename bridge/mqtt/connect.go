@@ -173,8 +173,8 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 		return nil
 	}
 	authenticator := c.s.config.Auth
-	if authenticator == nil && c.s.config.LateAuth != nil {
-		authenticator = c.s.config.LateAuth()
+	if authenticator == nil && c.s.config.Accounts != nil {
+		authenticator = c.s.config.Accounts.LateAuth()
 	}
 	if authenticator == nil {
 		return nil // with no users configured, any name is accepted
@@ -194,7 +194,7 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 // connected sends a successful CONNACK and prepares c to receive further packets.
 func (c *conn) connected(p *packet.Connect, present bool) {
 	c.in.SetMaxSize(c.s.limits.PacketBytes)
-	c.router, c.cleanStart = c.s.config.Router(), p.CleanStart
+	c.router, c.cleanStart = c.s.config.Routes.Router(), p.CleanStart
 	keepAlive := c.effectiveKeepAlive(p)
 	c.keepAlive = keepAlive * 3 / 2
 	c.trackIfVIP()
@@ -202,7 +202,7 @@ func (c *conn) connected(p *packet.Connect, present bool) {
 	c.clock.packetSince = time.Time{}
 	c.s.count.connects.Inc()
 	c.addToRoster(keepAlive, p.HasWill)
-	c.s.problems.connected(c.client, c.user, c.address())
+	c.s.problems.Recovered(c.client, c.user, c.address())
 	c.s.log.Debug("mqtt: client connected", "client", c.client, "remote", c.net.RemoteAddr().String(), "version", p.Version.String())
 
 	ack := packet.Connack{SessionPresent: present}

@@ -214,7 +214,7 @@ func (f *failingListener) Accept() (net.Conn, error) {
 }
 
 func TestAcceptContinuesAfterErrors(t *testing.T) {
-	s := New(Config{Router: func() *Router { return nil }, Appender: newStore(), Limits: noTimeouts, Logger: slog.New(slog.DiscardHandler)})
+	s := New(Config{Routes: new(Router), Appender: newStore(), Limits: noTimeouts, Logger: slog.New(slog.DiscardHandler)})
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

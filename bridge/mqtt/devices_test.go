@@ -308,7 +308,9 @@ func TestSparkplug(t *testing.T) {
 		edge.expectMessages("retained " + state + ` {"online":false,"timestamp":1}`)
 		connectHost("2")
 		edge.expectMessages(state + ` {"online":true,"timestamp":2}`)
-	}, func(c *setup) { c.Routes = []record.Route{{Filter: "spBv1.0/#", Stream: "mqtt", Key: "{sparkplug}"}} })
+	}, func(c *setup) {
+		c.RouteList = []record.Route{{Filter: "spBv1.0/#", Stream: "mqtt", Key: "{sparkplug}"}}
+	})
 }
 
 // Node-RED connects without a client ID. It publishes messages when it connects and when it disconnects, and

@@ -38,7 +38,7 @@ func Example() {
 	}
 	server := mqtt.New(mqtt.Config{
 		Listeners: []mqtt.Listener{{Address: "127.0.0.1:0", Anonymous: true}},
-		Router:    func() *mqtt.Router { return router },
+		Routes:    router,
 		Appender:  printAppender{},
 	})
 	if err := server.Listen(); err != nil {

@@ -5,7 +5,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
 	"cistern/gossip/base/await"
@@ -23,13 +22,13 @@ func TestSenderHeaders(t *testing.T) {
 		principal quota.Principal
 	}{
 		"password":          {func(c *setup) { c.Auth = anyUser{} }, []string{"adam"}, quota.Principal{User: "adam"}},
-		"optional password": {func(c *setup) { c.LateAuth = func() auth.Authenticator { return anyUser{} } }, []string{"adam"}, byAddress},
+		"optional password": {func(c *setup) { c.Accounts = &directory{lateAuth: anyUser{}} }, []string{"adam"}, byAddress},
 		"ignored password":  {func(c *setup) { c.Auth, c.Listeners[0].Passwords = anyUser{}, IgnorePasswords }, nil, byAddress},
 		"no users":          {func(*setup) {}, nil, byAddress},
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := autoCommit(start(t, storeRejectedMessages, test.change, func(c *setup) {
-				c.Routes = []record.Route{{Filter: "#", Stream: "mqtt", Acks: metadata.AcksAll, AddsUser: true, AddsClient: true}}
+				c.RouteList = []record.Route{{Filter: "#", Stream: "mqtt", Acks: metadata.AcksAll, AddsUser: true, AddsClient: true}}
 			}))
 			c := g.connect(packet.V5, "press-7", asUser("adam"), keepSession, withWill("will", "gone", 1, false))
 			c.publishAcked("plain", 1)

@@ -146,7 +146,7 @@ func (s *Server) highWatermark(p metadata.PartitionID) (offset int64, ok bool) {
 // awaitCommitted waits until the records currently in a partition are committed. After a gateway failure,
 // that requires the site to remove the gateway from the ISR, and the partition to have a leader.
 func (s *Server) awaitCommitted(ctx context.Context, p metadata.PartitionID) {
-	for s.config.Available != nil && !s.config.Available(p) && retry.Sleep(ctx, settleDelay) == nil {
+	for s.config.Site != nil && !s.config.Site.IsAvailable(p) && retry.Sleep(ctx, settleDelay) == nil {
 	}
 	log, err := s.config.Logs(p)
 	if err != nil {

@@ -343,7 +343,7 @@ func TestSearchWaitsForSite(t *testing.T) {
 			leaderAt := time.Now().Add(recoverTimeout / 2)
 			g := autoCommit(start(t, inMemory, func(c *setup) {
 				c.Sessions = &gatewaySessions{siteSessions: site, failed: cutOff}
-				c.Available = func(metadata.PartitionID) bool { return !time.Now().Before(leaderAt) }
+				c.Site = fakeSite{availableAt: leaderAt}
 			}))
 			c, _ := g.resume(packet.V311, "dev")
 			if cutOff {

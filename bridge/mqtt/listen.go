@@ -90,7 +90,7 @@ func (s *Server) listen(l Listener) (*listener, error) {
 	}
 	bound := &listener{Listener: ln, config: l, anonymous: s.allowsAnonymous(l, ln.Addr()), ignoresPasswords: s.ignoresPasswords(l)}
 	if l.MaxConnections > 0 {
-		bound.connections = admission.NewTable(s.maxConnections(), l.MaxConnections, "connections", s.connectionLimit(&l), s.reportShortage)
+		bound.connections = admission.NewTable(s.maxConnections(), l.MaxConnections, "connections", s.connectionLimit(&l), s.problems.ReportShortage)
 	}
 	if l.CertFile != "" {
 		bound.certs = l.Server.Open()

@@ -13,7 +13,7 @@ import (
 type longLivedMemory struct {
 	used atomic.Int64 // modified with mu held
 
-	mu    sync.Mutex // no other lock is acquired while it is held, except problemTable.mu
+	mu    sync.Mutex // no other lock is acquired while it is held, except Problems.mu
 	limit quota.Limit
 	held  map[*conn]int64
 }

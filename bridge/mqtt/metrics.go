@@ -1,7 +1,6 @@
 package mqtt
 
 import (
-	"cmp"
 	"strconv"
 	"strings"
 
@@ -36,11 +35,9 @@ type counters struct {
 	delivered       *metrics.Counter
 	deliveryDropped *metrics.Counter
 	deliveryMissed  *metrics.Counter
-	quotaExceeded   *metrics.Counter
 }
 
 func newCounters(set *metrics.Set) *counters {
-	set = cmp.Or(set, metrics.NewSet())
 	count := func(name, help string, labels ...string) *metrics.Counter {
 		return metric.Counter(set, "cistern_mqtt_"+name, help, labels...)
 	}
@@ -64,7 +61,6 @@ func newCounters(set *metrics.Set) *counters {
 		reservedNames:   count("reserved_properties_total", "User properties that were not stored because their names start with mqtt. or cistern."),
 		delivered:       count("delivered_total", "PUBLISH packets sent to subscribers."),
 		deliveryDropped: count("delivery_dropped_total", "Messages that were too large for a subscriber."),
-		quotaExceeded:   metric.Counter(set, "cistern_quota_exceeded_total", "Number of times that a shared limit was reached and the user or address using the most was throttled or evicted."),
 		deliveryMissed:  fanout.MissedCounter(set),
 	}
 	for qos := range c.received {

@@ -30,7 +30,8 @@ func TestOverdueMessages(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			g := start(t, func(c *setup) {
-				c.Sessions, c.WasDisconnected = tc.sessions, func(time.Time) bool { return tc.wasAway }
+				c.Sessions = tc.sessions
+				c.Site = fakeSite{wasDisconnected: tc.wasAway}
 			})
 			clientEnd, serverEnd := net.Pipe()
 			defer clientEnd.Close()

@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"cmp"
+	"log/slog"
 	"maps"
 	"slices"
 	"strings"
@@ -10,7 +11,12 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/VictoriaMetrics/metrics"
+
 	"cistern/bridge/problem"
+	"cistern/gossip/base/metric"
+	"cistern/gossip/base/quota"
+	"cistern/gossip/base/retry"
 )
 
 const (
@@ -27,16 +33,41 @@ const (
 	busyThreshold = 30 * time.Second
 )
 
-// problemTable holds the problems from the last few minutes.
-type problemTable struct {
+// Problems holds the problems that clients have had in the last few minutes. Other components, such as the Kafka
+// server, report theirs here too. It is safe for concurrent use.
+type Problems struct {
+	quotaExceeded *metrics.Counter
+	limiter       *retry.LogLimiter
+
 	mu  sync.Mutex
 	all map[problemKey]*problem.Problem
 }
 
+// NewProblems returns an empty list, which registers its counter in set.
+func NewProblems(set *metrics.Set, log *slog.Logger) *Problems {
+	return &Problems{
+		quotaExceeded: metric.Counter(set, "cistern_quota_exceeded_total", "Number of times that a shared limit was reached and the user or address using the most was throttled or evicted."),
+		limiter:       retry.NewLogLimiter(log),
+		all:           map[problemKey]*problem.Problem{},
+	}
+}
+
+// Report records a problem.
+func (p *Problems) Report(t problem.Problem) {
+	if t.Kind == problem.QuotaExceeded {
+		p.quotaExceeded.Inc()
+		p.limiter.Warn("mqtt: limit reached; throttling or evicting the user or address that uses the most", "user", displayName(t.User), "address", t.Address, "reason", t.Reason)
+	}
+	p.add(t)
+}
+
+// ReportShortage records that a shared limit was reached.
+func (p *Problems) ReportShortage(s quota.Shortage) { p.Report(problem.FromShortage(s)) }
+
 type problemKey struct{ kind, client, user, address, limit string }
 
 // add adds t, or increments its count if it is already known.
-func (p *problemTable) add(t problem.Problem) {
+func (p *Problems) add(t problem.Problem) {
 	t.Client, t.User, t.Topic = displayName(t.Client), displayName(t.User), displayName(t.Topic)
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -54,7 +85,7 @@ func (p *problemTable) add(t problem.Problem) {
 
 // entry returns the entry for t. When too many devices have problems, additional devices at the same address
 // share one entry, and eventually all additional devices do.
-func (p *problemTable) entry(t *problem.Problem) *problem.Problem {
+func (p *Problems) entry(t *problem.Problem) *problem.Problem {
 	key := problemKey{kind: t.Kind, client: t.Client, user: t.User, address: t.Address, limit: t.Limit}
 	if t.Kind == problem.DevicesLimited {
 		key.limit = t.Reason
@@ -82,7 +113,7 @@ func (p *problemTable) entry(t *problem.Problem) *problem.Problem {
 	return p.all[key]
 }
 
-func (p *problemTable) expire(now time.Time) {
+func (p *Problems) expire(now time.Time) {
 	maps.DeleteFunc(p.all, func(_ problemKey, t *problem.Problem) bool {
 		ttl := problemExpiry
 		serverBusy := t.Kind == problem.DevicesRejected && t.Uncertain
@@ -103,9 +134,9 @@ func isCertain(p *problem.Problem) bool {
 	return !p.Uncertain || p.Client != "" && p.Count >= minOccurrences
 }
 
-// connected removes the entries of a previously rejected device that has now connected. Devices that have no
+// Recovered removes the entries of a previously rejected device that has now connected. Devices that have no
 // client ID, or use a new one for each connection, are recognized by their user.
-func (p *problemTable) connected(client, user, address string) {
+func (p *Problems) Recovered(client, user, address string) {
 	client, user = displayName(client), displayName(user)
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -120,7 +151,7 @@ func (p *problemTable) connected(client, user, address string) {
 }
 
 // remove removes the problems of the given kind for a client ID.
-func (p *problemTable) remove(kind, client string) {
+func (p *Problems) remove(kind, client string) {
 	client = displayName(client)
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -128,7 +159,7 @@ func (p *problemTable) remove(kind, client string) {
 }
 
 // list returns copies of the problems, most frequent first.
-func (p *problemTable) list() []problem.Problem {
+func (p *Problems) list() []problem.Problem {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.expire(time.Now())

@@ -126,7 +126,7 @@ func TestAckOrder(t *testing.T) {
 
 func TestAcksNone(t *testing.T) {
 	g := start(t, func(c *setup) {
-		c.Routes = []record.Route{{Filter: "#", Stream: "fast", Acks: metadata.AcksNone}}
+		c.RouteList = []record.Route{{Filter: "#", Stream: "fast", Acks: metadata.AcksNone}}
 	})
 	c := g.connect(packet.V311, "dev")
 	c.publish("a", 1, 3)
@@ -220,14 +220,14 @@ func TestHeaders(t *testing.T) {
 	var synced atomic.Bool
 	synced.Store(true)
 	g := start(t, func(c *setup) {
-		c.Site = "north"
+		c.SiteName = "north"
 		c.ClockMark = func(dst []byte, now time.Time) []byte {
 			if synced.Load() {
 				return dst
 			}
 			return batch.AppendClockMark(dst, "b007", 12345)
 		}
-		c.Routes = []record.Route{
+		c.RouteList = []record.Route{
 			{Filter: "keyed/#", Stream: "mqtt", Key: "{clientid}", Tombstone: true},
 			{Filter: "#", Stream: "mqtt"},
 		}
@@ -282,9 +282,9 @@ func TestHeaders(t *testing.T) {
 
 // A PUBLISH travels from the network to the Appender without any allocation.
 func TestPublishAllocatesNothing(t *testing.T) {
-	g := start(t, func(c *setup) { c.Appender = &intervalAppender{}; c.Site = "north" })
+	g := start(t, func(c *setup) { c.Appender = &intervalAppender{}; c.SiteName = "north" })
 	c := newConn(g.Server, g.dial(packet.V5).nc, anonymousListener)
-	c.version, c.client, c.router = packet.V5, "dev", g.config.Router()
+	c.version, c.client, c.router = packet.V5, "dev", g.config.Routes.Router()
 	c.addToRoster(0, false)
 	p := packet.Publish{Topic: []byte("plant/line3/temp"), QoS: 1, PacketID: 1, Payload: make([]byte, 256)}
 	p.Properties.SetField(packet.ContentType, []byte("application/json"))

@@ -58,13 +58,13 @@ func isBridgeNotification(topic string) bool {
 // broker. Every message would loop forever, with nothing to mark it as a copy. Without the bridge, the source
 // stores each of that broker's messages once.
 func (c *conn) rejectLoop(p *packet.Subscribe) error {
-	if c.s.config.FindLoop == nil || !c.bridge && c.notificationTopic == "" {
+	if c.s.config.Bridges == nil || !c.bridge && c.notificationTopic == "" {
 		return nil
 	}
 	from, _ := netip.ParseAddrPort(c.net.RemoteAddr().String())
 	for b := range p.Filters() {
 		filter := string(b)
-		url := c.s.config.FindLoop(c.ctx, from.Addr().Unmap(), c.notificationTopic, filter)
+		url := c.s.config.Bridges.FindLoop(c.ctx, from.Addr().Unmap(), c.notificationTopic, filter)
 		if url == "" {
 			continue
 		}
@@ -216,7 +216,7 @@ func (s *Server) rejectWill(client string, o session.Owner, w *session.Will, rej
 	reason := "its will: " + reasonText(rejectErr)
 	s.problems.add(problem.Problem{Kind: problem.MessagesRejected, Client: client, User: o.User, Topic: displayName(w.Message.Topic), Reason: reason, Denied: errors.Is(rejectErr, errDenied)})
 	if s.mayStoreRejected(o.Principal(), &w.Message) {
-		_ = s.storeRejected(noWait, s.config.Router(), &w.Message, &record.Rejection{Reason: reason, Client: client, User: o.ProvenUser(), Size: len(w.Message.Payload)}, nil, 0)
+		_ = s.storeRejected(noWait, s.config.Routes.Router(), &w.Message, &record.Rejection{Reason: reason, Client: client, User: o.ProvenUser(), Size: len(w.Message.Payload)}, nil, 0)
 	}
 }
 

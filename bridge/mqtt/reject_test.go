@@ -81,7 +81,7 @@ func TestRejectedMessageDoesNotBlockOthers(t *testing.T) {
 						return // the connection is closed; see TestRepeatedInvalidPublish
 					}
 					g := start(t, storeRejectedMessages, func(c *setup) {
-						c.Routes, c.Access = []record.Route{{Filter: "plant/#", Stream: "mqtt", Acks: metadata.AcksAll}}, noSecrets{}
+						c.RouteList, c.Access = []record.Route{{Filter: "plant/#", Stream: "mqtt", Acks: metadata.AcksAll}}, noSecrets{}
 					})
 					g.store.checkRecord = func(p metadata.PartitionID, r *batch.Record) error {
 						if p.Stream == "mqtt" && len(r.Value) >= 1000 {
@@ -306,7 +306,7 @@ func TestDeferredMessages(t *testing.T) {
 				t.Run(fmt.Sprint(rejection, " ", v, " QoS ", qos), func(t *testing.T) {
 					synctest.Test(t, func(t *testing.T) {
 						g := start(t, inMemory, storeRejectedMessages, func(c *setup) {
-							c.Routes = []record.Route{{Filter: "alarm", Stream: "alarms", Acks: metadata.AcksAll}, {Filter: "#", Stream: "mqtt", Acks: metadata.AcksAll}}
+							c.RouteList = []record.Route{{Filter: "alarm", Stream: "alarms", Acks: metadata.AcksAll}, {Filter: "#", Stream: "mqtt", Acks: metadata.AcksAll}}
 							c.Limits.ResendDelay, c.Limits.LingerTimeout = time.Second, time.Second
 						})
 						g.store.auto.Store(true)

@@ -8,7 +8,6 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/problem"
-	"cistern/gossip/base/quota"
 )
 
 // Problems returns the reasons why devices or their messages are currently being rejected, most frequent
@@ -22,20 +21,6 @@ func (s *Server) Problems() []problem.Problem {
 	}
 	return append(list, s.fileProblems(time.Now())...)
 }
-
-// Report records a problem that another component has found, such as a problem with a Kafka client.
-func (s *Server) Report(p problem.Problem) {
-	if p.Kind == problem.QuotaExceeded {
-		s.count.quotaExceeded.Inc()
-		s.limiter.Warn("mqtt: limit reached; throttling or evicting the user or address that uses the most", "user", displayName(p.User), "address", p.Address, "reason", p.Reason)
-	}
-	s.problems.add(p)
-}
-
-func (s *Server) reportShortage(shortage quota.Shortage) { s.Report(problem.FromShortage(shortage)) }
-
-// Recovered clears the problems of a previously rejected client that has now authenticated.
-func (s *Server) Recovered(client, user, address string) { s.problems.connected(client, user, address) }
 
 // address returns the client's IP address. After authentication it may be called from any goroutine.
 func (c *conn) address() string { return remoteIP(c.net) }

@@ -115,7 +115,7 @@ func TestUnfinishedDeliveryOfDeletedStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var deleted atomic.Bool
 		g := autoCommit(start(t, inMemory, func(c *setup) {
-			c.Routes = []record.Route{{Filter: "old", Stream: "old"}, {Filter: "new", Stream: "new"}}
+			c.RouteList = []record.Route{{Filter: "old", Stream: "old"}, {Filter: "new", Stream: "new"}}
 			logs := c.Logs
 			c.Logs = func(p metadata.PartitionID) (fanout.Log, error) {
 				if p.Stream == "old" && deleted.Load() {

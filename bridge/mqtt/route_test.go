@@ -101,7 +101,7 @@ func TestConnectionKeepsPartitions(t *testing.T) {
 		current.Store(router)
 	}
 	use("before")
-	g := start(t, func(c *setup) { c.Router = current.Load })
+	g := start(t, func(c *setup) { c.Routes = changingRoutes(current.Load) })
 	before := g.connect(packet.V5, "before")
 	use("after")
 	after := g.connect(packet.V5, "after")
@@ -224,3 +224,9 @@ func TestSubscriptionReadsFewPartitions(t *testing.T) {
 		}
 	}
 }
+
+// changingRoutes returns the current router.
+type changingRoutes func() *Router
+
+func (r changingRoutes) Router() *Router                { return r() }
+func (changingRoutes) Routable() []metadata.PartitionID { return nil }

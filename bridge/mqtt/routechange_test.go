@@ -28,21 +28,22 @@ type reroutedGateway struct {
 	routable []metadata.PartitionID
 }
 
+func (g *reroutedGateway) Router() *Router {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.router
+}
+
+func (g *reroutedGateway) Routable() []metadata.PartitionID {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.routable
+}
+
 func startRerouted(t *testing.T, change ...func(*setup)) *reroutedGateway {
 	g := &reroutedGateway{t: t}
 	g.route("a", "")
-	g.gateway = autoCommit(start(t, append(change, inMemory, func(c *setup) {
-		c.Router = func() *Router {
-			g.mu.Lock()
-			defer g.mu.Unlock()
-			return g.router
-		}
-		c.Routable = func() []metadata.PartitionID {
-			g.mu.Lock()
-			defer g.mu.Unlock()
-			return g.routable
-		}
-	})...))
+	g.gateway = autoCommit(start(t, append(change, inMemory, func(c *setup) { c.Routes = g })...))
 	return g
 }
 

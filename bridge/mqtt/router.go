@@ -34,6 +34,12 @@ func NewRouter(routes []record.Route, partitions func(stream string) int32, site
 	return &Router{routes: compiled, site: []byte(site), clockMark: clockMark}, nil
 }
 
+// Router implements [Routes].
+func (r *Router) Router() *Router { return r }
+
+// Routable implements [Routes].
+func (r *Router) Routable() []metadata.PartitionID { return nil }
+
 // Map fills rec with a message from an external broker and returns its partition. rec shares memory with p.
 // The publisher is unknown, so {clientid} in a key expands to the empty string.
 //

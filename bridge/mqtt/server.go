@@ -9,12 +9,13 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/VictoriaMetrics/metrics"
+
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/roster"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/netutil/admission"
-	"cistern/bridge/problem"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
@@ -30,7 +31,7 @@ type Server struct {
 	count         *counters
 	log           *slog.Logger
 	limiter       *retry.LogLimiter
-	problems      *problemTable
+	problems      *Problems
 	roster        *roster.Roster
 	counting      chan struct{} // holds a value while a queue is being counted; see countQueue
 	failures      *admission.Failures
@@ -70,6 +71,7 @@ type Server struct {
 // New returns a Server. Call Run to start it.
 func New(config Config) *Server {
 	config.ConnectionMemory = cmp.Or(config.ConnectionMemory, 1<<30)
+	config.Metrics = cmp.Or(config.Metrics, metrics.NewSet())
 	limits := config.Limits.withDefaults()
 	log := cmp.Or(config.Logger, slog.Default())
 	s := &Server{
@@ -79,7 +81,7 @@ func New(config Config) *Server {
 		count:     newCounters(config.Metrics),
 		log:       log,
 		limiter:   retry.NewLogLimiter(log),
-		problems:  &problemTable{all: map[problemKey]*problem.Problem{}},
+		problems:  cmp.Or(config.Problems, NewProblems(config.Metrics, log)),
 		roster:    cmp.Or(config.Roster, roster.New("")),
 		counting:  make(chan struct{}, 1),
 		failures:  admission.NewFailures(limits.FailureRate, limits.FailureBurst),
@@ -87,10 +89,10 @@ func New(config Config) *Server {
 		conns:     map[*conn]struct{}{},
 		clients:   map[string]*conn{},
 	}
-	s.connections = admission.NewTable(s.maxConnections(), s.maxConnections(), "connections", s.connectionLimit(&Listener{}), s.reportShortage)
-	s.packets = quota.Limit{Resource: fmt.Sprintf("memory for unfinished messages (%d MiB)", limits.MemoryBytes>>20), Waits: true, Report: s.reportShortage}
+	s.connections = admission.NewTable(s.maxConnections(), s.maxConnections(), "connections", s.connectionLimit(&Listener{}), s.problems.ReportShortage)
+	s.packets = quota.Limit{Resource: fmt.Sprintf("memory for unfinished messages (%d MiB)", limits.MemoryBytes>>20), Waits: true, Report: s.problems.ReportShortage}
 	longLived := &s.memory.longLived
-	longLived.held, longLived.limit = map[*conn]int64{}, quota.Limit{Max: s.memory.max / 4 * 3, Report: s.reportShortage}
+	longLived.held, longLived.limit = map[*conn]int64{}, quota.Limit{Max: s.memory.max / 4 * 3, Report: s.problems.ReportShortage}
 	longLived.limit.Resource = fmt.Sprintf("subscriptions (%s of memory)", human.Bytes(longLived.limit.Max))
 	s.memory.queues.parent, s.memory.large.parent = s.memory, s.memory
 	s.large = largeCache{memory: &s.memory.large, pinned: &s.memory.queues, all: map[largeKey]*largeMessage{}}
@@ -107,9 +109,9 @@ func New(config Config) *Server {
 	s.registry, _ = s.sessions.(session.Registry)
 	s.recovery = newRecovery(s, s.sessions, s.limiter)
 	s.sysTopics = newSysTopics(s)
-	routed := func(filter string) []metadata.PartitionID { return config.Router().Partitions(filter) }
+	routed := func(filter string) []metadata.PartitionID { return config.Routes.Router().Partitions(filter) }
 	s.fanout = fanout.New(fanout.Config{Logs: config.Logs, Routed: routed, Retained: s.retained(), Site: config.Shares, Seconds: s.sessions.Seconds, Memory: (*fanoutMemory)(s.memory),
-		Report: s.reportShortage, Lists: &s.memory.queues, Missed: s.count.deliveryMissed, QueueQoS0: config.QueueQoS0, Logger: log})
+		Report: s.problems.ReportShortage, Lists: &s.memory.queues, Missed: s.count.deliveryMissed, QueueQoS0: config.QueueQoS0, Logger: log})
 	return s
 }
 
@@ -145,7 +147,7 @@ func (s *Server) Run(ctx context.Context) error {
 		s.log.Info("mqtt: listening", "address", l.Addr().String(), "anonymous", l.anonymous)
 	}
 	accepting.Go(func() { s.sysTopics.run(ctx) })
-	for topic, state := range s.config.Connections {
+	for topic, state := range s.bridgeStates() {
 		accepting.Go(func() { s.sysTopics.watchConnection(ctx, topic, state) })
 	}
 	accepting.Go(func() { s.watchCredentials(ctx) })

@@ -335,7 +335,7 @@ func (s *Server) LivePositions() map[metadata.PartitionID]int64 { return s.fanou
 
 // PublishWill implements session.Publish.
 func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, done func(error)) {
-	router := s.config.Router()
+	router := s.config.Routes.Router()
 	d := new(router.resolve(string(w.Message.Topic), client))
 	err := d.rejection()
 	if s.isRemoved(o) {

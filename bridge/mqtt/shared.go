@@ -114,11 +114,11 @@ func (c *conn) partitions(filter string) []metadata.PartitionID {
 // nothing else tells reliably which records there are older than the subscription.
 func (s *Server) partitionsForAnyRoute(router *Router, filter string) []metadata.PartitionID {
 	routed := router.Partitions(filter)
-	if s.config.Routable == nil || filter[0] == '$' {
+	if filter[0] == '$' {
 		return routed
 	}
 	all := routed
-	for _, id := range s.config.Routable() {
+	for _, id := range s.config.Routes.Routable() {
 		if !slices.Contains(routed, id) {
 			all = append(all, id)
 		}

@@ -113,7 +113,7 @@ func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
 		return packet.QuotaExceeded
 	}
 	partitions := c.partitions(filter)
-	if c.expiry != 0 && c.s.config.Routable != nil {
+	if c.expiry != 0 {
 		c.reader.Extend(partitions)
 	}
 	switch err := c.reader.Subscribe(s, partitions); {

@@ -92,8 +92,8 @@ func TestOverlappingFiltersDeliverOnce(t *testing.T) {
 func TestDeliveredProperties(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, inMemory, func(c *setup) {
-			c.Site = "north"
-			c.Routes = []record.Route{{Filter: "#", Stream: "s", Key: "constant"}}
+			c.SiteName = "north"
+			c.RouteList = []record.Route{{Filter: "#", Stream: "s", Key: "constant"}}
 		})
 		sub, old, pub := g.connect(packet.V5, "sub"), g.connect(packet.V311, "old"), g.connect(packet.V5, "pub")
 		sub.subscribe("t", 1|8) // retain as published

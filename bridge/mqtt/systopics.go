@@ -25,7 +25,7 @@ const (
 	sysPrefix   = "$SYS/broker/"
 	sysInterval = 15 * time.Second // between updates
 
-	// ConnectionPrefix is the prefix of the topics in Config.Connections.
+	// ConnectionPrefix is the prefix of the topics in Bridges.SysStates.
 	ConnectionPrefix = sysPrefix + "connection/"
 	// connectionInterval is how often their states are checked.
 	connectionInterval = 250 * time.Millisecond
@@ -39,7 +39,7 @@ type sysTopics struct {
 
 	mu    sync.Mutex
 	loads []*load
-	// states holds the published values of Config.Connections. New subscribers get these rather than the live
+	// states holds the published values of Bridges.SysStates. New subscribers get these rather than the live
 	// values. Otherwise they could see a state that came and went between two checks, and never learn that it
 	// had ended.
 	states map[string]string
@@ -52,7 +52,7 @@ func newSysTopics(s *Server) *sysTopics {
 	y.addCounts()
 	y.addLoads()
 	y.states = map[string]string{}
-	for topic := range s.config.Connections {
+	for topic := range s.bridgeStates() {
 		y.topics[strings.TrimPrefix(topic, sysPrefix)] = func() string {
 			y.mu.Lock()
 			defer y.mu.Unlock()
@@ -175,7 +175,14 @@ func (t *sysTopics) run(ctx context.Context) {
 	}
 }
 
-// watchConnection publishes every change to a topic in Config.Connections until ctx is canceled. Monitoring
+func (s *Server) bridgeStates() map[string]func() string {
+	if s.config.Bridges == nil {
+		return nil
+	}
+	return s.config.Bridges.SysStates()
+}
+
+// watchConnection publishes every change to a topic in Bridges.SysStates until ctx is canceled. Monitoring
 // tools need these changes sooner than sysInterval.
 func (t *sysTopics) watchConnection(ctx context.Context, topic string, state func() string) {
 	for last := ""; ctx.Err() == nil; _ = retry.Sleep(ctx, retry.UntilNext(connectionInterval)) {

@@ -60,7 +60,7 @@ func TestMosquittoPubPrintsRejection(t *testing.T) {
 	if _, err := exec.LookPath("mosquitto_pub"); err != nil {
 		t.Skip("mosquitto_pub is not installed (Debian package mosquitto-clients)")
 	}
-	g := start(t, func(c *setup) { c.Routes = []record.Route{{Filter: "plant/#", Stream: "mqtt"}} })
+	g := start(t, func(c *setup) { c.RouteList = []record.Route{{Filter: "plant/#", Stream: "mqtt"}} })
 	host, port, _ := net.SplitHostPort(g.addr)
 	report, err := exec.Command("mosquitto_pub", "-h", host, "-p", port, "-V", "mqttv5", "-t", "other", "-q", "1", "-m", "x").CombinedOutput()
 	if !strings.Contains(strings.ToLower(string(report)), "topic name invalid") {

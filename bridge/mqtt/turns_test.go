@@ -218,7 +218,7 @@ func TestBlockedClientsLeaveTurns(t *testing.T) {
 			defer close(disk.resumed)
 			g := start(t, func(c *setup) {
 				c.Appender, c.Limits.MemoryBytes, c.ConnectionMemory = disk, 16<<20, 64<<20
-				c.LateAuth = func() auth.Authenticator { return stalledLogins{disk: disk} }
+				c.Accounts = &directory{lateAuth: stalledLogins{disk: disk}}
 			})
 			for i := range blocked {
 				block(g, fmt.Sprint("sensor-", i))

@@ -20,7 +20,7 @@ import (
 // is stored when its publisher resends it, and subscribers then receive it a second time, which QoS 1 allows.
 // A QoS 2 message must not be duplicated, so it has to wait.
 //
-//	conn ─▶ Appender ─ErrFull─▶ unstored.queue ─▶ fan-out here, Config.Retain, Config.Relay ─▶ fan-out at other gateways
+//	conn ─▶ Appender ─ErrFull─▶ unstored.queue ─▶ fan-out here, Retained, Site.Relay ─▶ fan-out at other gateways
 
 // unstored holds the server's state for messages that were rejected because the disk is full.
 type unstored struct {
@@ -41,7 +41,7 @@ func (s *Server) mayBeFull() bool {
 	if last := time.Duration(s.unstored.lastFull.Load()); last != 0 && time.Since(s.startTime)-last < watchAfterFull {
 		return true
 	}
-	return s.config.MayBeFull != nil && s.config.MayBeFull()
+	return s.config.Disks != nil && s.config.Disks.MayBeFull()
 }
 
 // detectFull reports whether an error from the Appender means that a disk is full, and if so records the time.
@@ -105,14 +105,14 @@ func (s *Server) runUnstored() {
 				ends[u.Partition] = s.committedEnd(u.Partition)
 			}
 			u.Before = ends[u.Partition]
-			if u.Message.Retain && s.config.Retain != nil {
-				s.config.Retain(*u)
+			if u.Message.Retain && s.config.Retained != nil {
+				s.config.Retained.RetainUnstored(*u)
 			}
 			s.memory.queues.Release(u.Message.Size)
 			s.fanout.PublishUnstored(*u)
 		}
-		if s.config.Relay != nil {
-			s.config.Relay(all)
+		if s.config.Site != nil {
+			s.config.Site.Relay(all)
 		}
 	}
 }
@@ -204,7 +204,7 @@ func (s *Server) discardLiveCopy(l *liveCopy) { s.memory.queues.Release(l.messag
 
 // isFull reports whether a partition rejects records because a disk is full.
 func (s *Server) isFull(p metadata.PartitionID) bool {
-	return s.config.Full != nil && s.config.Full(p)
+	return s.config.Disks != nil && s.config.Disks.IsFull(p)
 }
 
 // qos0Completion is the Completion for QoS 0 messages. It counts those that their leader rejects.

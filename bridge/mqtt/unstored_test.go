@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/record"
@@ -24,15 +25,18 @@ type fullGateway struct {
 	panel *client // subscribes to all topics
 }
 
+func (g *fullGateway) MayBeFull() bool                    { return false }
+func (g *fullGateway) IsFull(p metadata.PartitionID) bool { return g.full.Load() && p.Stream == "mqtt" }
+
 func startFull(t *testing.T, change ...func(*setup)) *fullGateway {
 	g := &fullGateway{}
-	full := func(p metadata.PartitionID) bool { return g.full.Load() && p.Stream == "mqtt" }
 	g.gateway = start(t, append([]func(*setup){inMemory, func(c *setup) {
-		c.Routes = []record.Route{{Filter: "local/#", Stream: "local", Local: true, Acks: metadata.AcksAll}, DefaultRoutes()[0]}
-		c.Full, c.Limits.ResendDelay = full, 2*time.Second
+		c.RouteList = []record.Route{{Filter: "local/#", Stream: "local", Local: true, Acks: metadata.AcksAll}, DefaultRoutes()[0]}
+		c.Disks = g
+		c.Limits.ResendDelay = 2 * time.Second
 	}}, change...)...)
 	g.store.checkRecord = func(p metadata.PartitionID, _ *batch.Record) error {
-		if full(p) {
+		if g.IsFull(p) {
 			return ingest.ErrFull
 		}
 		return nil
@@ -217,14 +221,26 @@ func TestWillWhileTheDiskIsFull(t *testing.T) {
 	})
 }
 
+// positionRecorder records the positions that the retained index and the other gateways are given.
+type positionRecorder struct {
+	fakeSite
+	fanout.Retained
+	passed *[]int64
+}
+
+func (r positionRecorder) RetainUnstored(u record.Unstored) { *r.passed = append(*r.passed, u.Before) }
+func (r positionRecorder) Relay(all []record.Unstored)      { *r.passed = append(*r.passed, all[0].Before) }
+
 // A relayed message waits for the records that precede it, but not forever. The other gateways and the
 // retained index are given the same position.
 func TestUnstoredMessageKeepsItsPosition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var passed []int64
 		g := startFull(t, func(c *setup) {
-			c.Retain = func(u record.Unstored) { passed = append(passed, u.Before) }
-			c.Relay = func(all []record.Unstored) { passed = append(passed, all[0].Before) }
+			withRetained(c)
+			recorder := positionRecorder{Retained: c.Retained, passed: &passed}
+			c.Retained = recorder
+			c.Site = recorder
 		})
 		relay := func(text string, before int64) {
 			g.DeliverUnstored(record.Unstored{Message: &record.Message{Topic: "t", Payload: []byte(text)}, Partition: metadata.PartitionID{Stream: "mqtt"}, Before: before})

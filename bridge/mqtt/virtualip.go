@@ -44,5 +44,5 @@ func (c *conn) untrack() {
 func (c *conn) track(open bool) {
 	remote, listener := c.net.RemoteAddr().(*net.TCPAddr), c.listener.Addr().(*net.TCPAddr) // the virtual IP is only used with TCP
 	client := netip.AddrPortFrom(addressOf(remote).WithZone(""), uint16(remote.Port))
-	c.s.config.TrackVIP(client, uint16(listener.Port), open)
+	c.s.config.Site.TrackVIP(client, uint16(listener.Port), open)
 }

@@ -42,7 +42,9 @@ func TestVirtualIPShortensOnlyAdvertisedKeepAlive(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				g := start(t, inMemory, func(c *setup) {
-					c.VirtualIP, c.TrackVIP, c.Limits.KeepAlive = virtual, func(netip.AddrPort, uint16, bool) {}, test.limit
+					c.VirtualIP = virtual
+					c.Site = fakeSite{}
+					c.Limits.KeepAlive = test.limit
 				})
 				nc, serverEnd := net.Pipe()
 				defer nc.Close()
@@ -72,7 +74,7 @@ func TestConnectionsToVirtualIPAreTracked(t *testing.T) {
 	events := make(chan event, 4)
 	g := start(t, func(c *setup) {
 		c.VirtualIP = netip.MustParseAddr("127.0.0.1")
-		c.TrackVIP = func(client netip.AddrPort, port uint16, open bool) { events <- event{client, port, open} }
+		c.Site = trackingSite{track: func(client netip.AddrPort, port uint16, open bool) { events <- event{client, port, open} }}
 	})
 	g.dial(packet.V311).nc.Close() // it never authenticates
 	c := g.connect(packet.V311, "dev")
@@ -85,4 +87,13 @@ func TestConnectionsToVirtualIPAreTracked(t *testing.T) {
 			t.Errorf("got %+v, want %+v", got, want)
 		}
 	}
+}
+
+type trackingSite struct {
+	fakeSite
+	track func(client netip.AddrPort, port uint16, open bool)
+}
+
+func (s trackingSite) TrackVIP(client netip.AddrPort, port uint16, open bool) {
+	s.track(client, port, open)
 }

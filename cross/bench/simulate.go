@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"cistern/agent/config"
+	"cistern/agent/config/siteconfig"
 	"cistern/agent/host/process"
 	"cistern/agent/part"
 	"cistern/agent/site"
@@ -188,14 +189,7 @@ func openWritePath(ctx context.Context, s *simulation, fail context.CancelCauseF
 	if err != nil {
 		return nil, err
 	}
-	member, err := site.Open(site.Config{
-		// The drain and the tables are not running, so their callbacks do nothing.
-		Dir: site.Dir{Config: &c, Store: w.store, Logger: log,
-			SaveTables: func() error { return nil }, SaveCursors: func(_, _ *metadata.Image) error { return nil }},
-		OnChange: func(_, _ *metadata.Image) {}, OnEvacuated: func() {}, Drain: func() site.DrainState { return site.DrainState{} },
-		Revision: func() int64 { return 0 }, Changing: func() bool { return false }, RefusesClients: func() bool { return false },
-		Started: time.Now(), ProposeTimeout: hangTimeout,
-	})
+	member, err := site.Open(site.Config{Dir: site.Dir{Config: &c, Store: w.store, Logger: log}, SiteConfig: new(siteconfig.Dir), ProposeTimeout: hangTimeout})
 	if err != nil {
 		return nil, err
 	}
@@ -203,7 +197,7 @@ func openWritePath(ctx context.Context, s *simulation, fail context.CancelCauseF
 		go func() { fail(fmt.Errorf("%s stopped: %v", id, run(ctx))) }()
 	}
 	start(part.Journal, w.store.Run)
-	member.Start(start)
+	member.Start(start, nil)
 	w.Journal = member.Forward
 	// Every batch counts as full, so that no commit waits in real time for more readings.
 	w.ingest = ingest.New(ingest.Config{Journal: w, CommitBytes: 1, Logger: log})

@@ -117,9 +117,12 @@ type Config struct {
 	Site, Gateway string
 	Clock         func() string // see Record.Clock
 	Logger        *slog.Logger
+}
 
-	// Append adds a record to the stream, and returns when it is acknowledged.
-	Append func(ctx context.Context, value []byte) error
+// Stream is where a Log moves its records.
+type Stream interface {
+	// Append adds a record, and returns when it is acknowledged.
+	Append(ctx context.Context, value []byte) error
 }
 
 // Log is the audit log of a running gateway. It is safe for concurrent use. A nil Log records nothing.
@@ -335,7 +338,7 @@ func (l *Log) inMemory() (n int) {
 }
 
 // Run moves records to the stream until ctx is canceled.
-func (l *Log) Run(ctx context.Context) error {
+func (l *Log) Run(ctx context.Context, stream Stream) error {
 	appendCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(stopTimeout, cancel) })()
@@ -352,7 +355,7 @@ func (l *Log) Run(ctx context.Context) error {
 			}
 			continue
 		}
-		err := l.move(appendCtx, next[0])
+		err := l.move(appendCtx, next[0], stream)
 		l.mu.Lock()
 		if l.appendErr = err; err == nil {
 			close(l.moved)
@@ -367,7 +370,7 @@ func (l *Log) Run(ctx context.Context) error {
 }
 
 // move appends a record to the stream, and removes its file.
-func (l *Log) move(ctx context.Context, q queued) error {
+func (l *Log) move(ctx context.Context, q queued, stream Stream) error {
 	path, value := recordPath(l.config.Data, q.id), q.value
 	if value == nil {
 		var r Record
@@ -382,7 +385,7 @@ func (l *Log) move(ctx context.Context, q queued) error {
 			value = r.encode()
 		}
 	}
-	if err := l.config.Append(ctx, value); err != nil {
+	if err := stream.Append(ctx, value); err != nil {
 		return err
 	}
 	_ = os.Remove(path) // otherwise the next start appends it again

@@ -25,16 +25,18 @@ type stream struct {
 }
 
 func (s *stream) open(data string) *Log {
-	return Open(Config{Data: data, Clock: func() string { return "synced" }, Logger: slog.New(slog.DiscardHandler), Append: func(_ context.Context, value []byte) error {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		var r Record
-		if err := errors.Join(s.err, json.Unmarshal(value, &r)); err != nil {
-			return err
-		}
-		s.records = append(s.records, r.Action+" "+r.Result)
-		return nil
-	}})
+	return Open(Config{Data: data, Clock: func() string { return "synced" }, Logger: slog.New(slog.DiscardHandler)})
+}
+
+func (s *stream) Append(_ context.Context, value []byte) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var r Record
+	if err := errors.Join(s.err, json.Unmarshal(value, &r)); err != nil {
+		return err
+	}
+	s.records = append(s.records, r.Action+" "+r.Result)
+	return nil
 }
 
 func (s *stream) setError(err error) {
@@ -68,7 +70,7 @@ func TestRecordsSurvive(t *testing.T) {
 		await.NoError(t, os.WriteFile(filepath.Join(data, Dir, "0.json"), []byte("{damaged"), 0o600))
 
 		l := s.open(data)
-		go l.Run(t.Context())
+		go l.Run(t.Context(), s)
 		time.Sleep(maxDelay + time.Second)
 		if got := l.Problem(); !strings.Contains(got, "3 records not in the stream yet: no majority") {
 			t.Errorf("got the problem %q, want the queued records", got)
@@ -87,7 +89,7 @@ func TestUnwritableDisk(t *testing.T) {
 		data, s := t.TempDir(), &stream{err: errors.New("full")}
 		l := s.open(data)
 		await.NoError(t, os.WriteFile(filepath.Join(data, Dir), nil, 0o600))
-		go l.Run(t.Context())
+		go l.Run(t.Context(), s)
 		for range 3 {
 			l.AddOnce(Record{Action: "bundle", Result: Started})
 		}
@@ -108,7 +110,7 @@ func TestFileWatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		data, s := t.TempDir(), new(stream)
 		l, acl := s.open(data), filepath.Join(t.TempDir(), "acl")
-		go l.Run(t.Context())
+		go l.Run(t.Context(), s)
 		var want []string
 		for _, step := range []struct {
 			content string

@@ -6,7 +6,10 @@ import (
 	"maps"
 	"path/filepath"
 	"slices"
+	"strings"
 
+	"cistern/agent/config"
+	"cistern/agent/config/siteconfig"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/textfile"
 )
@@ -58,4 +61,19 @@ func (w *FileWatch) Poll() {
 	}
 	w.checksums = checksums
 	_ = atomicfile.WriteJSON(filepath.Join(w.log.config.Data, checksumsFile), checksums) // otherwise the next start records the edit again
+}
+
+// FilesOf returns the local files that configure the gateway or control access to it. The password file
+// is left out because the user store reports changes to it.
+func FilesOf(c *config.Config) (paths []string) {
+	for _, t := range c.Layers().Local {
+		paths = append(paths, t.Name)
+	}
+	for _, f := range c.Files() {
+		decidesAccess := strings.HasSuffix(f.Key, ".acl_file") || f.Key == "site.key_file" || f.Key == "status.password_file"
+		if decidesAccess && !siteconfig.HasFile(c.Gateway.Data, f.Path) {
+			paths = append(paths, f.Path)
+		}
+	}
+	return paths
 }

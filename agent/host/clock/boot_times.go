@@ -94,9 +94,9 @@ type boot struct {
 	reported bool  // to the site
 }
 
-// NewBootTimes loads the stored boots. upstream returns the upstream's time, if it is known. site is nil on a
+// newBootTimes loads the stored boots. upstream returns the upstream's time, if it is known. site is nil on a
 // standalone gateway.
-func NewBootTimes(c *Clock, upstream func() (time.Time, bool), state State, site Site, log *slog.Logger) *BootTimes {
+func newBootTimes(c *Clock, upstream func() (time.Time, bool), state State, site Site, log *slog.Logger) *BootTimes {
 	return &BootTimes{clock: c, upstream: upstream, state: state, site: site, log: log, boots: decodeBoots(state.Get(bootsKey))}
 }
 

@@ -54,7 +54,7 @@ func (b *testBoard) start(n int, site Site) *BootTimes {
 	c := New(Source{Now: func() time.Time { return b.wall }, Synced: func() bool { return b.synced }, Uptime: func() time.Duration { return b.up }, Boot: bootName(n)})
 	c.Check()
 	upstream := func() (time.Time, bool) { return b.upstream, !b.upstream.IsZero() }
-	return NewBootTimes(c, upstream, &b.state, site, slog.New(slog.NewTextHandler(&b.log, nil)))
+	return newBootTimes(c, upstream, &b.state, site, slog.New(slog.NewTextHandler(&b.log, nil)))
 }
 
 // reboot resets the clock.

@@ -12,7 +12,7 @@ import (
 	"strconv"
 	"strings"
 
-	"cistern/agent"
+	"cistern/agent/check"
 	"cistern/agent/config"
 	"cistern/agent/host/listen"
 	"cistern/agent/host/privdrop"
@@ -21,7 +21,7 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// Check runs agent.CheckStart with the service user's permissions, taking the unit's sandbox into account. It
+// Check runs check.Start with the service user's permissions, taking the unit's sandbox into account. It
 // must be called as root or as the service user.
 func (s *Service) Check(c config.Config) (running bool, errs []error) { return s.check(c, "") }
 
@@ -41,7 +41,7 @@ func (s *Service) check(c config.Config, staged string) (running bool, errs []er
 	if c.Status.Socket != "" {
 		errs = append(errs, s.checkDir("socket in [status]", filepath.Dir(c.Status.Socket)))
 	}
-	running, others := agent.CheckStart(c)
+	running, others := check.Start(c)
 	if uid, exists := privdrop.OwnerOf(c.Gateway.Data); !exists || uid != s.uid { // systemd fixes the owner, or checkDir suggests the fix
 		others = slices.DeleteFunc(others, func(err error) bool {
 			_, isFile := errors.AsType[*fs.PathError](err)

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"strings"
 
-	"cistern/agent"
+	"cistern/agent/check"
 	"cistern/agent/host/privdrop"
 )
 
@@ -18,7 +18,7 @@ func (s *Service) Diagnose() error {
 	if _, errs := s.Check(c); len(errs) > 0 {
 		return StartErrors(errs)
 	}
-	return s.AsUser(func() error { _, err := agent.Check(c); return err })
+	return s.AsUser(func() error { _, err := check.Config(c); return err })
 }
 
 // Failure returns the hint and error that the gateway reported when it last exited. err is nil if it has not

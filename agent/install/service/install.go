@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"cistern/agent"
+	"cistern/agent/check"
 	"cistern/agent/config"
 	"cistern/agent/host/privdrop"
 	"cistern/gossip/base/atomicfile"
@@ -58,7 +58,7 @@ func ReadFile(dir, name string) ([]byte, error) {
 
 // Validate checks whether the service could start after a change, without changing anything. Like Stage, it
 // returns the resulting configuration. It returns [configdata.Errors], [StartErrors] or an error from
-// agent.Check. The files may come from another gateway, so the check runs with the service user's
+// check.Config. The files may come from another gateway, so the check runs with the service user's
 // permissions.
 func (s *Service) Validate(change Change) (config.Config, error) {
 	// That user may not have access to root's $TMPDIR.
@@ -95,7 +95,7 @@ func grantGroupRead(dir string, gid int) error {
 const fileMode, dirMode fs.FileMode = 0o640, 0o750
 
 // Stage returns the configuration that dir would have with the new files. It checks the configuration with
-// agent.Check and then with try, and returns the first error. The new files are in the temporary directory
+// check.Config and then with try, and returns the first error. The new files are in the temporary directory
 // staged while try runs, and their paths are invalid afterward.
 func Stage(dir string, files map[string][]byte, try func(c config.Config, staged string) error) (config.Config, error) {
 	return stage("", dir, files, func(c config.Config, staged string) error {
@@ -112,7 +112,7 @@ func Stage(dir string, files map[string][]byte, try func(c config.Config, staged
 	})
 }
 
-// checkStaged runs agent.Check on the effective configuration and reports errors with the files' final paths.
+// checkStaged runs check.Config on the effective configuration and reports errors with the files' final paths.
 // The gateway can write to its site config, so call it with the gateway user's permissions.
 func checkStaged(c config.Config, dir, staged string) error {
 	if err := segstore.CheckFormat(c.Gateway.Data); err != nil {
@@ -125,13 +125,13 @@ func checkStaged(c config.Config, dir, staged string) error {
 	if err != nil {
 		return err
 	}
-	if _, err := agent.Check(c); err != nil {
+	if _, err := check.Config(c); err != nil {
 		return errors.New(strings.ReplaceAll(err.Error(), staged, dir))
 	}
 	return nil
 }
 
-// stage is like Stage but does not call agent.Check. It creates the temporary directory in parent, or in the
+// stage is like Stage but does not call check.Config. It creates the temporary directory in parent, or in the
 // default location if parent is "".
 func stage(parent, dir string, files map[string][]byte, try func(c config.Config, staged string) error) (config.Config, error) {
 	staged, err := os.MkdirTemp(parent, "cistern-")

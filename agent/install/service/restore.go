@@ -9,9 +9,9 @@ import (
 	"os"
 	"path/filepath"
 
-	"cistern/agent"
 	"cistern/agent/config"
 	"cistern/agent/install/mosquitto"
+	"cistern/agent/streams"
 	"cistern/gossip/base/human"
 )
 
@@ -48,7 +48,7 @@ func (s *Service) RestoreMosquitto(ctx context.Context) (*Report, error) {
 		return nil, err
 	}
 	c, _ := s.Load()
-	_ = s.removeData(filepath.Join(c.Gateway.Data, agent.SeedFile))
+	_ = s.removeData(filepath.Join(c.Gateway.Data, streams.SeedFile))
 	s.yieldPorts(&c)
 	outlook := "They are sent when it runs with an uplink."
 	if s.HasSystemd() && (state.WasRunning || !restoresAll) {

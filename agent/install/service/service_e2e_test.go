@@ -11,8 +11,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"cistern/agent"
 	"cistern/agent/install/mosquitto"
+	"cistern/agent/streams"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/gossip/base/sys"
 )
@@ -36,7 +36,7 @@ func TestTakeoverWithoutSystemd(t *testing.T) {
 	if got := steps(c.ReplaceMosquitto(t.Context(), o)); !strings.HasPrefix(got, "Start the gateway") || !maps.Equal(c.files(), installed) {
 		t.Errorf("the second time: got the steps\n%s\nfiles (-want +got):\n%s", got, cmp.Diff(installed, c.files()))
 	}
-	if err := c.Diagnose(); err != nil || c.AsUser(func() error { return sys.CheckRead(c.Path("var/lib/cistern/" + agent.SeedFile)) }) != nil {
+	if err := c.Diagnose(); err != nil || c.AsUser(func() error { return sys.CheckRead(c.Path("var/lib/cistern/" + streams.SeedFile)) }) != nil {
 		t.Errorf("got %v, or no retained messages for the service", err)
 	}
 	if got := steps(c.RestoreMosquitto(t.Context())); !strings.HasPrefix(got, "Start the Mosquitto") || !maps.Equal(c.files(), before) {

@@ -13,10 +13,10 @@ import (
 	"strings"
 	"time"
 
-	"cistern/agent"
 	"cistern/agent/config"
 	"cistern/agent/host/listen"
 	"cistern/agent/install/mosquitto"
+	"cistern/agent/streams"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/base/human"
 )
@@ -39,7 +39,7 @@ type takeoverRecord struct {
 	RestoresAll bool     `json:"restores_all"` // the previous config can be restored: the gateway ran with it, or had neither site nor uplink
 	Seeded      bool     `json:"seeded"`       // the retained messages were handed to the gateway
 	IsUndone    bool     `json:"is_undone"`
-	Replaces    bool     `json:"replaces"` // see agent.Seed
+	Replaces    bool     `json:"replaces"` // see streams.Seed
 	Topics      []string `json:"topics"`   // topics of the retained messages handed to the gateway, including in earlier takeovers
 }
 
@@ -80,7 +80,7 @@ type takeover struct {
 	change *Change       // nil if an earlier run installed it
 
 	database *mosquitto.Database // nil if Mosquitto has no database or an earlier run imported it
-	seed     *agent.Seed
+	seed     *streams.Seed
 	undo     []func() error // reverts the steps taken so far
 }
 
@@ -212,7 +212,7 @@ func (t *takeover) hasUnit() bool {
 	return listen.CheckMosquitto(t.s.root, &t.config) != nil || t.broker.PID != 0 && t.broker.PID == t.s.State(mosquitto.Unit).PID
 }
 
-func (t *takeover) seedPath() string { return filepath.Join(t.config.Gateway.Data, agent.SeedFile) }
+func (t *takeover) seedPath() string { return filepath.Join(t.config.Gateway.Data, streams.SeedFile) }
 
 // fetch reads the retained messages while Mosquitto is still running, unless the gateway has already stored
 // them.
@@ -357,7 +357,7 @@ func (t *takeover) makeSeed() (err error) {
 			messages = append(messages, packet.Publish{Topic: []byte(topic), Retain: true})
 		}
 	}
-	t.seed, err = agent.NewSeed(messages)
+	t.seed, err = streams.NewSeed(messages)
 	return err
 }
 

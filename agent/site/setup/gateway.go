@@ -12,9 +12,10 @@ import (
 	"strings"
 	"time"
 
-	"cistern/agent"
 	"cistern/agent/api"
+	"cistern/agent/check"
 	"cistern/agent/config"
+	"cistern/agent/datadir"
 	"cistern/agent/host/privdrop"
 	"cistern/agent/install/service"
 	"cistern/agent/site"
@@ -81,7 +82,7 @@ func Find(ctx context.Context, file string, hooks Hooks) (*Gateway, error) {
 		}
 	}
 	if err := g.InData(&g.before, func() error {
-		g.name, g.storedID = agent.Name(&g.before.Gateway), storedSiteID(&g.before)
+		g.name, g.storedID = datadir.Name(&g.before.Gateway), storedSiteID(&g.before)
 		return nil
 	}); err != nil {
 		return nil, err
@@ -164,7 +165,7 @@ func (g *Gateway) installInDir(files map[string][]byte) error {
 	dir, _ := filepath.Abs(filepath.Dir(g.File))
 	_, err := service.Stage(dir, files, func(c config.Config, _ string) error {
 		return g.InData(&c, func() error {
-			if _, errs := agent.CheckStart(c); len(errs) > 0 {
+			if _, errs := check.Start(c); len(errs) > 0 {
 				return g.hooks.StartError(g.File, errs)
 			}
 			return nil

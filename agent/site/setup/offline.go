@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
-	"cistern/agent"
 	"cistern/agent/config"
+	"cistern/agent/datadir"
 	"cistern/gossip/base/fault"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
@@ -35,7 +35,7 @@ type Stopped struct {
 // is not stopped, and [fs.ErrNotExist] if the data directory is
 // missing.
 func InspectStopped(c config.Config) (*Stopped, error) {
-	c.Gateway.Name = agent.Name(&c.Gateway)
+	c.Gateway.Name = datadir.Name(&c.Gateway)
 	n, err := segstore.Inspect(c.Gateway.Data)
 	if err != nil {
 		return nil, fault.WithHint(err, "specify the gateway's config with --config")
@@ -56,7 +56,7 @@ func errNotMember(c *config.Config) error {
 }
 
 // Leave makes the gateway forget its site. It keeps its records.
-func (s *Stopped) Leave() error { return agent.ForgetSite(s.Config) }
+func (s *Stopped) Leave() error { return datadir.ForgetSite(s.Config) }
 
 // PlanRecovery checks that the site has no majority without the gateways in gone, and returns this gateway as the new
 // voter. Otherwise it returns [ErrMajorityRemains], or [fault.NotFound] for an unknown name.
@@ -72,7 +72,7 @@ func (s *Stopped) PlanRecovery(gone []string) (self quorum.Server, err error) {
 
 // Recover makes self, from PlanRecovery, the only voter. It returns the site's new ID.
 func (s *Stopped) Recover(self quorum.Server) (siteID string, err error) {
-	done, err := agent.RecoverSite(s.Config, self)
+	done, err := datadir.RecoverSite(s.Config, self)
 	if err != nil {
 		return "", err
 	}

@@ -96,12 +96,12 @@ func mayReceiveRouted(permissions auth.Permissions, routes []record.Route, strea
 
 // MayReadMore reports whether user may read some stream that other may not. An empty name means anonymous
 // clients. It implements group.Config.MayReadMore.
-func (s *Server) MayReadMore(user, other string) bool {
-	if s.cfg.Access == nil {
+func (c *Config) MayReadMore(user, other string) bool {
+	if c.Access == nil {
 		return false
 	}
-	own, others, routes := s.cfg.Access.Permissions(user, ""), s.cfg.Access.Permissions(other, ""), s.cfg.Routes()
-	for name := range s.cfg.Image().Streams {
+	own, others, routes := c.Access.Permissions(user, ""), c.Access.Permissions(other, ""), c.Routes()
+	for name := range c.Image().Streams {
 		if !metadata.IsReserved(name) && mayReceiveRouted(own, routes, name) && !mayReceiveRouted(others, routes, name) {
 			return true
 		}

@@ -355,8 +355,8 @@ func (s *Server) checkPlain(ctx context.Context, c *client, message []byte) (use
 	var authenticator auth.Authenticator
 	if s.cfg.Auth != nil {
 		authenticator = s.cfg.Auth
-	} else if s.cfg.LateAuth != nil {
-		authenticator = s.cfg.LateAuth()
+	} else if s.cfg.Accounts != nil {
+		authenticator = s.cfg.Accounts.LateAuth()
 	}
 	if authenticator == nil {
 		return user, nil

@@ -24,12 +24,9 @@ import (
 // A connection is closed when its user, password or certificate is revoked. Other users stay connected.
 func TestRevokedCredentialsCloseConnection(t *testing.T) {
 	t.Parallel()
-	var accounts sync.Map
+	var accounts accountMap
 	a, seen := certstest.New(t, "authority"), &problems{}
-	c := Config{Auth: passwords{"plain": "x", "scram": "x", "other": "x"}, Problems: seen, Accounts: func(user string) auth.Account {
-		account, _ := accounts.LoadOrStore(user, auth.Account{PasswordID: 1})
-		return account.(auth.Account)
-	}}
+	c := Config{Auth: passwords{"plain": "x", "scram": "x", "other": "x"}, Problems: seen, Accounts: &accounts}
 	c.Listener.Server = certs.Server{CAFile: a.File, CRLFile: a.Revoke(), ClientCertificate: certs.Optional}
 	c.Listener.CertFile, c.Listener.KeyFile = a.Issue("gateway")
 	s, address := serve(t, c)
@@ -89,4 +86,15 @@ func TestWaitingFetchLosesPermission(t *testing.T) {
 	if p := f.partitions[0]; p.code != kerr.TopicAuthorizationFailed.Code || p.bytes > 0 {
 		t.Errorf("got code %d and %d bytes, want a rejection", p.code, p.bytes)
 	}
+}
+
+// accountMap holds an auth.Account for each user. Initially, every name is a user.
+type accountMap struct {
+	auth.Accounts
+	sync.Map
+}
+
+func (m *accountMap) Account(user string) auth.Account {
+	account, _ := m.LoadOrStore(user, auth.Account{PasswordID: 1})
+	return account.(auth.Account)
 }

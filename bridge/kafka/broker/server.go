@@ -74,12 +74,11 @@ type Config struct {
 	Dial    func(ctx context.Context, address, protocol string) (net.Conn, error)
 
 	// Users and ACL, shared with MQTT clients.
-	Auth     Authenticator             // nil if no users are defined
-	LateAuth func() auth.Authenticator // see mqtt.Config.LateAuth
-	Accounts auth.Accounts             // includes certificate users, who need no Auth
-	Access   auth.Access               // nil if every client may use every topic
-	Routes   func() []record.Route     // map MQTT topics to streams; used only with Access
-	Problems Problems                  // may be nil
+	Auth     Authenticator         // nil if no users are defined
+	Accounts auth.Accounts         // includes certificate users, who need no Auth
+	Access   auth.Access           // nil if every client may use every topic
+	Routes   func() []record.Route // map MQTT topics to streams; used only with Access
+	Problems Problems              // may be nil
 
 	Metrics *metrics.Set // nil for a new set
 	Logger  *slog.Logger

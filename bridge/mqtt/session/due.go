@@ -219,7 +219,7 @@ func (d *Durable) handleOffline(cl *client) {
 		d.published(cl, &old, nil)
 		return
 	}
-	d.c.Publish(ClientID(cl.id), old.Owner, will, func(err error) { go d.published(cl, &old, err) }) // in a goroutine because it locks d.mu
+	d.server.PublishWill(ClientID(cl.id), old.Owner, will, func(err error) { go d.published(cl, &old, err) }) // in a goroutine because it locks d.mu
 }
 
 // published is called with the result of storing an entry's will. Until it removes the will from the entry,
@@ -262,7 +262,7 @@ func (d *Durable) publishOldWill(ctx context.Context, id string, e *entry) {
 	stored := make(chan struct{})
 	var try func()
 	try = func() {
-		d.c.Publish(ClientID(id), e.Owner, will, func(err error) {
+		d.server.PublishWill(ClientID(id), e.Owner, will, func(err error) {
 			if err == nil {
 				close(stored)
 				go d.dropOldWill(id, will) // in a goroutine because it locks d.mu

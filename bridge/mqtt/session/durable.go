@@ -19,8 +19,7 @@ import (
 type Config struct {
 	Table   *table.Table              // holds the sessions; must be configured with Choose
 	Gateway string                    // name of this gateway
-	Alive   func(gateway string) bool // reports whether another gateway of the site is alive; nil for a standalone gateway
-	Publish Publish                   // publishes wills
+	Alive   func(gateway string) bool // reports whether another gateway of the site is alive; nil if there are none
 	Report  func(quota.Shortage)      // may be nil
 	Logger  *slog.Logger
 
@@ -30,10 +29,15 @@ type Config struct {
 
 	// IDOwners holds the owner of each client ID; see Registry. It may be nil.
 	IDOwners *table.Table
+}
 
-	// Live returns the positions of the live tails. Idle clients have received all records below them; see
-	// Client.Idle. If Live is nil, positions are saved only by Save and Close.
-	Live func() map[metadata.PartitionID]int64
+// Server is the MQTT server whose sessions a Durable stores.
+type Server interface {
+	// PublishWill implements [Publish].
+	PublishWill(client string, o Owner, w *Will, done func(error))
+	// LivePositions returns the positions of the live tails. Idle clients have received all records below them;
+	// see Client.Idle.
+	LivePositions() map[metadata.PartitionID]int64
 }
 
 // TableBytes is the size of the table. It is enough for 10,000 clients that only publish, or 3,000 with a few
@@ -48,6 +52,7 @@ const (
 // Durable is a Store backed by a table that is replicated to all gateways of the site.
 type Durable struct {
 	c       Config
+	server  Server        // see Attach
 	process uint32        // random ID of this process
 	ready   chan struct{} // closed when the table has caught up, or after readyTimeout
 	work    chan struct{} // signaled when there is something to write
@@ -130,6 +135,9 @@ func New(c Config) *Durable {
 	}
 	return s
 }
+
+// Attach connects the store to the server that was created with it. Call it before either of them runs.
+func (d *Durable) Attach(server Server) { d.server = server }
 
 // Run maintains the sessions until ctx is canceled, and then flushes the remaining changes. It always returns
 // nil.

@@ -19,10 +19,7 @@ func (d *Durable) savePositions(ctx context.Context) {
 	tick := time.NewTicker(positionsInterval)
 	defer tick.Stop()
 	for retry.Await(ctx, tick.C) == nil {
-		if d.c.Live == nil {
-			continue
-		}
-		live := storeOffsets(d.c.Live()) // read before calling Idle, so that idle clients have all of these records
+		live := storeOffsets(d.server.LivePositions()) // read before calling Idle, so that idle clients have all of these records
 		idle, hasPositions := d.saveClients(ctx)
 		d.mu.Lock()
 		if hasPositions && !bytes.Equal(encode(live), encode(d.positions)) && !d.wouldHideRecords(idle) {

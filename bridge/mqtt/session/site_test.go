@@ -68,19 +68,17 @@ func (st *store) start() {
 	if !st.gateway.IsOn() {
 		st.site.Start(st.gateway)
 	}
-	c := Config{Table: st.gateway.Table, Gateway: st.gateway.Name, Publish: st.site.publish,
+	c := Config{Table: st.gateway.Table, Gateway: st.gateway.Name,
 		Alive: func(name string) bool {
 			m, ok := st.site.Image().Member(name)
 			return ok && !m.Fenced
-		},
-		Live: func() map[metadata.PartitionID]int64 {
-			return map[metadata.PartitionID]int64{partition: st.live.Load()}
 		},
 	}
 	if st.site.configure != nil {
 		st.site.configure(&c)
 	}
 	st.Durable = New(c)
+	st.Attach(st)
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { _ = st.Run(ctx) })
@@ -88,6 +86,14 @@ func (st *store) start() {
 		cancel()
 		running.Wait()
 	}
+}
+
+func (st *store) PublishWill(client string, o Owner, w *Will, done func(error)) {
+	st.site.publish(client, o, w, done)
+}
+
+func (st *store) LivePositions() map[metadata.PartitionID]int64 {
+	return map[metadata.PartitionID]int64{partition: st.live.Load()}
 }
 
 // end stops the Store, but not its gateway.

@@ -8,9 +8,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/agent/fleet"
-	"cistern/agent/health"
 	"cistern/bridge/problem"
 	"cistern/bridge/status"
 )
@@ -155,7 +155,7 @@ func (p *plant) Status() *api.Document {
 // Devices implements admin.Gatherer.
 func (p *plant) Devices(_ context.Context, q api.DeviceQuery) *api.DeviceList {
 	now := time.Now()
-	return health.ListDevices(func(yield func(status.Device) bool) {
+	return admin.ListDevices(func(yield func(status.Device) bool) {
 		for n := range 121 {
 			name := fmt.Sprintf("press-%d", n+1)
 			d := status.Device{Client: name, User: "press", Address: fmt.Sprintf("10.0.0.%d", n+11), Connected: n%17 != 3, Seen: now.Add(-time.Duration(n%9) * time.Second), Rate: float64(n%5) / 3}

@@ -52,7 +52,8 @@ var _ metadata.Quorum = (*Quorum)(nil)
 func New(c Config) *Quorum {
 	image, only := metadata.NewImage(), []metadata.NodeID{Node}
 	image.Index, image.Site = 1, c.Site
-	image.Members[Node] = metadata.Member{ID: Node, Name: c.Name, Incarnation: Incarnation}
+	// The metadata never asks for a backlog, so the gateway's own policy decides.
+	image.Members[Node] = metadata.Member{ID: Node, Name: c.Name, Incarnation: Incarnation, Backlog: metadata.BacklogWaived}
 	for _, config := range c.Streams {
 		stream := &metadata.StreamState{Config: config}
 		for n := range config.Partitions {

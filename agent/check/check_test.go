@@ -1,0 +1,76 @@
+package check
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"cistern/agent/config"
+	"cistern/bridge/auth/certs/certstest"
+)
+
+func TestCheckWarns(t *testing.T) {
+	users := filepath.Join(t.TempDir(), "users")
+	if err := os.WriteFile(users, []byte("press-7:secret\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	const source = "[[bridge]]\nname = 'b'\nurl = 'mqtts://h'\nclient_id = 'c'\ntopics = ['#']\n"
+	for toml, want := range map[string]string{
+		"":                                     "",
+		"mqtt.listener = []":                   "no records come in",
+		"mqtt.listener = []\n" + source:        "",
+		"mqtt.password_file = '" + users + "'": "press-7",
+	} {
+		c, err := config.Parse("test", []byte(toml))
+		if err != nil {
+			t.Fatal(err)
+		}
+		warnings, err := Config(c)
+		if err != nil || (len(warnings) > 0) != (want != "") || !strings.Contains(strings.Join(warnings, "\n"), want) {
+			t.Errorf("%s: got %q, %v; want %q", toml, warnings, err, want)
+		}
+	}
+}
+
+func TestCheckWarnsAboutVirtualIP(t *testing.T) {
+	cert, key := certstest.New(t, "plant").Issue("gateways") // for 127.0.0.1
+	for toml, want := range map[string]string{
+		"": "no MQTT listener is on all addresses",
+		fmt.Sprintf("[[mqtt.listener]]\naddress = ':8883'\ncert_file = %q\nkey_file = %q", cert, key): "lacks the virtual IP 203.0.113.10",
+	} {
+		c, err := config.Parse("test", fmt.Appendf(nil, "[site]\nkey_file = %q\nvirtual_ip = '203.0.113.10/24'\n%s", key, toml))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if warnings, _ := Config(c); !strings.Contains(strings.Join(warnings, "\n"), want) { // the error is about the site's key
+			t.Errorf("%s: got %q, want %q", toml, warnings, want)
+		}
+	}
+}
+
+// TestCheckReportsWrongRouteOnce checks that a bad route is reported once, although both devices and external
+// brokers use it.
+func TestCheckReportsWrongRouteOnce(t *testing.T) {
+	c, err := config.Parse("test", []byte("[[mqtt.route]]\nfilter = '#'\nstream = 'mqtt'\nkey = '{level}'"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err = Config(c); err == nil || strings.Count(err.Error(), "{level} is unknown") != 1 {
+		t.Errorf("got %v, want one error for {level}", err)
+	}
+}
+
+func TestCheckReadable(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "password")
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := checkReadable(os.Getuid(), []string{file}); len(err) > 0 {
+		t.Errorf("own file: got %v, want no error", err)
+	}
+	if err := checkReadable(12345, []string{file}); len(err) != 1 || !strings.HasSuffix(err[0].Error(), "chown -h 12345 "+file) {
+		t.Errorf("file of another user: got %v, want a chown command", err)
+	}
+}

@@ -1,0 +1,54 @@
+package servers
+
+import (
+	"net/netip"
+
+	"cistern/agent/site"
+	"cistern/agent/streams"
+	"cistern/bridge/mqtt/fanout"
+	"cistern/bridge/mqtt/relay"
+	"cistern/bridge/record"
+	"cistern/gossip/metadata"
+	"cistern/gossip/vip"
+)
+
+// peers connects the MQTT server to those of the other gateways. It implements mqtt.Site.
+type peers struct {
+	*site.ReplicatedSite
+	relay *relay.Relay
+}
+
+func (s *Servers) newPeers(site *site.ReplicatedSite) *peers {
+	c := relay.Config{Peers: site.Peers, Dial: site.Port.Dial, Deliver: s.deliverUnstored, Dropped: fanout.MissedCounter(s.Metrics), Logger: s.Logger}
+	return &peers{site, relay.New(c)}
+}
+
+func (s *Servers) deliverUnstored(u record.Unstored) {
+	if server := s.MQTT(); server != nil {
+		server.DeliverUnstored(u)
+	}
+}
+
+func (p *peers) Relay(all []record.Unstored) { p.relay.Send(all) }
+
+func (p *peers) TrackVIP(client netip.AddrPort, port uint16, open bool) {
+	p.VIP.Track(vip.Connection{Client: client, Port: port}, open)
+}
+
+func (p *peers) isAlive(gateway string) bool {
+	m, ok := p.Image().Member(gateway)
+	return ok && !m.Fenced
+}
+
+// ReconnectDevices disconnects all devices if a change of the site's metadata calls for it. After an evacuation they
+// have to move to other gateways. When the site gains its first Kafka listener, their subscriptions have to read all
+// partitions; see record.Route.HasKafkaProducers.
+func (s *Servers) ReconnectDevices(before, image *metadata.Image) {
+	was, known := before.Member(s.config.Gateway.Name)
+	now, _ := image.Member(s.config.Gateway.Name)
+	isEvacuated := known && !was.Evacuated && now.Evacuated
+	gainsKafka := s.config.Kafka.Address == "" && !streams.HasKafkaListener(before) && streams.HasKafkaListener(image)
+	if server := s.MQTT(); server != nil && (isEvacuated || gainsKafka) {
+		server.DisconnectClients()
+	}
+}

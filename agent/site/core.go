@@ -1,0 +1,151 @@
+package site
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"cistern/agent/config"
+	"cistern/bridge/mqtt/fanout"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/forward"
+	"cistern/segstore/replica"
+	"cistern/segstore/replica/sitelog"
+)
+
+// Core is what every gateway has, standalone or not: the metadata, and the components that each record passes through.
+type Core struct {
+	// These don't change after Open.
+	Quorum   metadata.Quorum
+	Replicas *replica.Manager
+	Logs     *sitelog.Logs
+	Forward  forward.Journal
+
+	cfg      Config
+	config   *config.Config
+	name     string // of this gateway
+	store    *segstore.Store
+	log      *slog.Logger
+	lastStop *metadata.Image // the metadata at the last shutdown
+
+	backlog      atomic.Value // the metadata.BacklogPolicy in effect
+	replicaError atomic.Value // string: the reason that a replica can't be stored locally, or ""
+}
+
+func newCore(c Config) *Core {
+	core := &Core{cfg: c, config: c.Config, name: c.Config.Gateway.Name, store: c.Store, log: c.Logger}
+	core.replicaError.Store("")
+	core.openBacklogPolicy()
+	return core
+}
+
+// openReplicas creates the replica manager and the logs that readers use. The caller sets the fields of r
+// that concern other gateways.
+func (s *Core) openReplicas(r replica.Config) {
+	r.Store, r.Controller, r.EffectiveConfig, r.Logger = s.store, s.Quorum, s.EffectiveConfig, s.log
+	s.Replicas = replica.NewManager(r)
+	s.Logs = sitelog.New(sitelog.Config{Replicas: s.Replicas, Peers: r.Peers, Logger: s.log})
+}
+
+// Agreed returns the metadata that the quorum has agreed on since this process started. Unlike Image, it
+// never falls back to the metadata from the last shutdown.
+func (s *Core) Agreed() *metadata.Image { return s.Quorum.Image() }
+
+// Image returns the site's latest known metadata. After a start without a majority, that is the metadata from
+// the last shutdown.
+func (s *Core) Image() *metadata.Image {
+	if i := s.Quorum.Image(); i.Index >= s.lastStop.Index {
+		return i
+	}
+	return s.lastStop
+}
+
+// Stream returns the site's configuration of a stream, with this gateway's retention.
+func (s *Core) Stream(name string) (metadata.StreamConfig, bool) {
+	if st := s.Image().Streams[name]; st != nil {
+		return s.EffectiveConfig(st.Config), true
+	}
+	return metadata.StreamConfig{}, false
+}
+
+// Streams returns the site's streams, sorted by name.
+func (s *Core) Streams() (all []metadata.StreamConfig) {
+	for _, st := range s.Image().Streams {
+		all = append(all, st.Config)
+	}
+	slices.SortFunc(all, func(a, b metadata.StreamConfig) int { return cmp.Compare(a.Name, b.Name) })
+	return all
+}
+
+// EffectiveConfig returns the config with which this gateway stores one of the site's streams. Records are
+// deleted only if both the site's options and the local config allow it. Otherwise someone who steals a disk
+// could delete records that are not upstream yet, because any gateway can change the site's options. If the
+// local config does not have the stream, the options from before the change are used instead.
+func (s *Core) EffectiveConfig(c metadata.StreamConfig) metadata.StreamConfig {
+	own, ok := s.config.Stream(c.Name)
+	isOnlyBridged := ok && !s.needsBacklog()
+	if !ok {
+		own, ok = s.store.Stream(c.Name)
+	}
+	if !ok || metadata.IsReserved(c.Name) {
+		return c
+	}
+	c.Topic = own.Topic // the site gets a new topic only after the health check, which has to try it
+	c = c.Safest(own)
+	if isOnlyBridged {
+		c.SiteOnly = true
+	}
+	return c
+}
+
+// IsAvailable implements mqtt.Site.
+func (s *Core) IsAvailable(p metadata.PartitionID) bool {
+	c, ok := s.Stream(p.Stream)
+	return !ok || s.Forward.CheckAvailable(p, c.Acks) == nil
+}
+
+// applyToReplicas applies the metadata to the replicas. If a replica can't be stored locally, it records the
+// error and logs it once.
+func (s *Core) applyToReplicas(image *metadata.Image) {
+	err := s.Replicas.Apply(image)
+	reason := ""
+	if err != nil {
+		reason = err.Error()
+	}
+	if s.replicaError.Swap(reason) != reason && err != nil {
+		s.log.Error("a replica can't be stored here", "error", err)
+	}
+}
+
+// lastReplicaError returns the reason that a replica can't be stored or opened locally, or "" if there is no such
+// replica.
+func (s *Core) lastReplicaError() string { return s.replicaError.Load().(string) }
+
+// OpenLog returns a partition's log for subscribers, which reads from another gateway if there is no local
+// replica. segstore.ErrUnknownStream is permanent: a subscription never looks for that partition again.
+func (s *Core) OpenLog(p metadata.PartitionID) (fanout.Log, error) {
+	log, err := s.Logs.Open(p)
+	// Routes learn about a new stream before the replicas do.
+	if errors.Is(err, segstore.ErrUnknownStream) && s.Image().Partition(p) != nil {
+		err = fmt.Errorf("%s is not open yet: %w", p, replica.ErrUnreachable)
+	}
+	return log, err
+}
+
+// propose proposes a change to the metadata, and waits until it is applied.
+func (s *Core) propose(ctx context.Context, change metadata.Change) (metadata.Result, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.ProposeTimeout)
+	defer cancel()
+	change.At = time.Now().UnixMilli()
+	r, err := s.Quorum.Propose(ctx, change)
+	if err != nil {
+		return r, err
+	}
+	return r, r.Err()
+}

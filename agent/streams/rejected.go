@@ -1,0 +1,70 @@
+package streams
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
+)
+
+// Rejected stores device messages that no other stream can accept in metadata.RejectedStream. The stream
+// is local to this gateway, even in a multi-node site, and is created on first use.
+type Rejected struct {
+	store   *segstore.Store
+	records *ingest.Accumulator
+
+	mu      sync.Mutex
+	created bool
+}
+
+// RejectedBytes is the size above which the oldest segments of the stream are deleted.
+const RejectedBytes = 1 << 20
+
+// NewRejected returns the rejected messages in store. records must append to that store directly.
+func NewRejected(store *segstore.Store, records *ingest.Accumulator) *Rejected {
+	return &Rejected{store: store, records: records}
+}
+
+// Append implements mqtt.RejectedLog.
+func (l *Rejected) Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
+	if err := l.ensureStream(); err != nil {
+		return err
+	}
+	return l.records.Append(ctx, p, r, c, seq)
+}
+
+func (l *Rejected) ensureStream() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.created {
+		return nil
+	}
+	c := metadata.DefaultStreamConfig(metadata.RejectedStream)
+	c.Lane = metadata.Lanes[len(metadata.Lanes)-1] // this lane's segments hold no records that must be kept
+	c.SiteOnly, c.WhenFull, c.DropUndrained = true, metadata.DropOldest, true
+	c.RetentionTime, c.RetentionBytes = 90*24*time.Hour, RejectedBytes
+	err := l.store.PutStream(c)
+	switch {
+	case err == nil:
+		l.created = true
+		return nil
+	case errors.Is(err, segstore.ErrFull), errors.Is(err, segstore.ErrFailed), errors.Is(err, segstore.ErrClosed):
+		return fmt.Errorf("%w: %w", ingest.ErrUnavailable, err)
+	}
+	return fmt.Errorf("%w: %w", ingest.ErrUnknownPartition, err) // the store has too many streams
+}
+
+// Count returns the number of messages in the stream.
+func (l *Rejected) Count() int64 {
+	log := l.store.Log(metadata.PartitionID{Stream: metadata.RejectedStream})
+	if log == nil {
+		return 0
+	}
+	return log.HighWatermark() - log.StartOffset()
+}
