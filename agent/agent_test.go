@@ -16,6 +16,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
@@ -111,11 +113,14 @@ func TestRunAndStop(t *testing.T) {
 		t.Fatal(err)
 	}
 	d, err := api.NewClient(socket).Status(t.Context())
-	if err != nil || len(d.MQTT.Listeners) != 1 || d.Uplink.State != "none" || len(d.Streams) != 1 {
-		t.Fatalf("got status %+v, %v; want a listener, a stream and no uplink", d, err)
+	await.NoError(t, err)
+	got := map[string]any{"listeners": len(d.MQTT.Listeners), "uplink": d.Uplink.State, "streams": len(d.Streams), "pid": d.Process.PID}
+	want := map[string]any{"listeners": 1, "uplink": "none", "streams": 1, "pid": os.Getpid()}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("status (-want +got):\n%s", diff)
 	}
-	if d.Storage.Commits == 0 || d.Storage.MaxBytes == 0 || d.Storage.FreeBytes == 0 || d.Process.PID != os.Getpid() {
-		t.Errorf("got storage %+v, process %+v; want all fields to be set", d.Storage, d.Process)
+	if d.Storage.Commits == 0 || d.Storage.MaxBytes == 0 || d.Storage.FreeBytes == 0 {
+		t.Errorf("got storage %+v, want commits, a limit and free space", d.Storage)
 	}
 
 	other := New(a.config, "test", a.log)

@@ -16,6 +16,8 @@ import (
 
 	paho "github.com/eclipse/paho.mqtt.golang"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/agent/api"
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/health"
@@ -133,8 +135,12 @@ func TestPowerFails(t *testing.T) {
 	}
 	g.sendEvent(board.PowerBack)
 	g.awaitLED(board.OK)
-	if p := g.awaitReady().Board.PowerFail; p == nil || !p.Clean || p.CleanSeconds <= 0 || !p.At.Equal(failedAt) {
-		t.Errorf("the status has the power failure %+v, want a clean one at %s", p, failedAt)
+	p := g.awaitReady().Board.PowerFail
+	if p == nil || p.CleanSeconds <= 0 {
+		t.Fatalf("the status has the power failure %+v, want one with a duration", p)
+	}
+	if diff := cmp.Diff(&api.PowerFail{At: failedAt, Clean: true, CleanSeconds: p.CleanSeconds}, p); diff != "" {
+		t.Errorf("power failure (-want +got):\n%s", diff)
 	}
 }
 

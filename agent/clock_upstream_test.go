@@ -147,7 +147,7 @@ bootstrap_expect = 3
 		t.Error("got a warning, although all timestamps were corrected")
 	}
 	await.True(t, func() bool {
-		return first.site.RemoveMember(t.Context(), api.MemberRequest{Name: "g2"}) == nil
+		return first.site.Replicated.RemoveMember(t.Context(), api.MemberRequest{Name: "g2"}) == nil
 	}, "g2 to be removed")
 	first.removeG1(t)
 }

@@ -15,6 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/agent/config"
 	"cistern/agent/site"
 	"cistern/bridge/drain"
@@ -154,8 +156,11 @@ func TestKafkaProducers(t *testing.T) {
 		t.Fatal(err)
 	}
 	active := described["mqtt"].Partitions[0].ActiveProducers.Sorted()
-	if len(active) != 1 || active[0].ProducerID != id || active[0].ProducerEpoch != epoch || active[0].LastSequence != 2 {
-		t.Errorf("producers %+v, want only %d in epoch %d with sequence 2", active, id, epoch)
+	if len(active) != 1 {
+		t.Fatalf("got the producers %+v, want one", active)
+	}
+	if diff := cmp.Diff([]any{id, epoch, int32(2)}, []any{active[0].ProducerID, active[0].ProducerEpoch, active[0].LastSequence}); diff != "" {
+		t.Errorf("producer ID, epoch and sequence (-want +got):\n%s", diff)
 	}
 }
 

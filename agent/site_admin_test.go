@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/bridge/drain"
@@ -47,8 +49,12 @@ func TestStolenDiskCannotDeleteRecords(t *testing.T) {
 	for range 2 { // the second time after a restart
 		for _, name := range names {
 			c, _ := a.store.Stream(name)
-			if want := metadata.DefaultStreamConfig(name); !c.Drains() || c.DropUndrained || c.WhenFull != want.WhenFull || c.RetentionTime != want.RetentionTime || a.stream(name).Acks != want.Acks {
-				t.Errorf("%s: this gateway has the config %+v, want the previous retention", name, c)
+			c.Acks = a.stream(name).Acks
+			safety := func(c metadata.StreamConfig) metadata.StreamConfig {
+				return metadata.StreamConfig{SiteOnly: c.SiteOnly, DropUndrained: c.DropUndrained, WhenFull: c.WhenFull, RetentionTime: c.RetentionTime, Acks: c.Acks}
+			}
+			if diff := cmp.Diff(safety(metadata.DefaultStreamConfig(name)), safety(c)); diff != "" {
+				t.Errorf("%s: this gateway's config (-previous +got):\n%s", name, diff)
 			}
 		}
 		stop()

@@ -78,8 +78,12 @@ func wantTopics(t *testing.T, upstream *kfake.Cluster, want ...string) {
 func wantOnSite(t *testing.T, a *Agent, stream string) {
 	t.Helper()
 	i := slices.IndexFunc(a.Status().Streams, func(s api.Stream) bool { return s.Name == stream })
-	if s := a.Status().Streams[i]; !s.SiteOnly || s.Backlog.Records > 0 || s.Partitions[0].Drainer != "" || s.Partitions[0].HighWatermark == 0 {
-		t.Errorf("status of the stream: got %+v, want records but no backlog and no drainer", s)
+	s := a.Status().Streams[i]
+	if !s.SiteOnly || s.Backlog.Records > 0 {
+		t.Errorf("got the stream %+v, want a local one without a backlog", s)
+	}
+	if p := s.Partitions[0]; p.Drainer != "" || p.HighWatermark == 0 {
+		t.Errorf("got the partition %+v, want records but no drainer", p)
 	}
 	seen := 0
 	err := a.status.Gatherer.Tail(t.Context(), api.TailQuery{Filter: "valve/#", Beginning: true}, func(*api.TailRecord) error { seen++; return nil })
