@@ -62,7 +62,8 @@ func (m *Membership) discoverLoop(ctx context.Context) {
 	if !m.config.MDNS {
 		return
 	}
-	log, self := m.config.Logger, m.transport.advertise
+	log := m.config.Logger
+	self := m.transport.advertise
 	if self.Addr().IsLoopback() {
 		log.Info("mDNS is disabled on loopback")
 		return
@@ -141,7 +142,8 @@ var noLog = log.New(io.Discard, "", 0)
 
 // announce responds to mDNS queries for the service until stop is called.
 func (m *Membership) announce(iface *net.Interface) (stop func() error, err error) {
-	self, txt := m.transport.advertise, m.mdnsTags()
+	self := m.transport.advertise
+	txt := m.mdnsTags()
 	if m.config.Site != "" {
 		txt = append(txt, "name="+m.config.Site)
 	}
@@ -194,9 +196,11 @@ func sendQuery(isIPv4 bool, iface *net.Interface) (*net.UDPConn, error) {
 	if err != nil {
 		return nil, err
 	}
-	network, group := "udp6", "[ff02::fb]:5353"
+	network := "udp6"
+	group := "[ff02::fb]:5353"
 	if isIPv4 {
-		network, group = "udp4", "224.0.0.251:5353"
+		network = "udp4"
+		group = "224.0.0.251:5353"
 	}
 	c, err := net.ListenUDP(network, nil)
 	switch {

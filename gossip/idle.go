@@ -55,7 +55,8 @@ func (r *idleState) set(all bool) (changed bool) {
 		r.ended = make(chan struct{})
 	default:
 		close(r.ended)
-		r.ended, r.wokeAt = nil, time.Now()
+		r.ended = nil
+		r.wokeAt = time.Now()
 	}
 	return true
 }
@@ -69,7 +70,8 @@ func (m *Membership) pauseProbes() {
 		return
 	}
 	m.idle.mu.Lock()
-	ended, pause := m.idle.ended, m.config.Profile.IdleProbeInterval
+	ended := m.idle.ended
+	pause := m.config.Profile.IdleProbeInterval
 	m.idle.mu.Unlock()
 	if ended != nil {
 		pause = allIdleProbeInterval
@@ -132,7 +134,8 @@ type ring struct {
 // ringFor returns the ring as seen by the member named self. members must be sorted by name.
 func ringFor(members []Member, self string) ring {
 	members = slices.DeleteFunc(members, func(x Member) bool { return !x.State.Present() })
-	i, n := slices.IndexFunc(members, func(x Member) bool { return x.Name == self }), len(members)
+	i := slices.IndexFunc(members, func(x Member) bool { return x.Name == self })
+	n := len(members)
 	if i < 0 || n < 2 {
 		return ring{}
 	}

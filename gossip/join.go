@@ -68,7 +68,8 @@ func (j *joiner) attempt(ctx context.Context) (fresh bool) {
 	}
 	tries.Wait()
 	j.joinPresent()
-	failing, keyMismatches := map[netip.AddrPort]string{}, []string{}
+	failing := map[netip.AddrPort]string{}
+	keyMismatches := []string{}
 	for i, addr := range addrs {
 		before, tried := j.failing[addr]
 		fresh = fresh || !tried
@@ -108,11 +109,13 @@ const keyMismatchMessage = "can't join a gateway: it has a different site key"
 // logFailure logs why addr could not be joined and returns the message. It logs nothing if the message equals
 // before.
 func (j *joiner) logFailure(ctx context.Context, addr netip.AddrPort, err error, before string) string {
-	level, message := slog.LevelInfo, "can't join a gateway yet"
+	level := slog.LevelInfo
+	message := "can't join a gateway yet"
 	// memberlist has no sentinel errors. The text is the same whether the other gateway can't decrypt our
 	// message or we can't decrypt its response.
 	if strings.Contains(err.Error(), "could decrypt") {
-		level, message = slog.LevelError, keyMismatchMessage
+		level = slog.LevelError
+		message = keyMismatchMessage
 		err = fmt.Errorf("%w: copy one gateway's key file to all gateways of the site", sitekey.ErrKeyMismatch)
 	} else if only := errors.Unwrap(err); only != nil {
 		err = only // memberlist wraps the single error in a list with a multi-line message
@@ -130,7 +133,8 @@ func (j *joiner) logFailure(ctx context.Context, addr netip.AddrPort, err error,
 // before the last restart, from mDNS, and from members that have died.
 func (j *joiner) missing(ctx context.Context) []netip.AddrPort {
 	var addrs []netip.AddrPort
-	present, dead := map[netip.AddrPort]bool{}, map[netip.AddrPort]bool{}
+	present := map[netip.AddrPort]bool{}
+	dead := map[netip.AddrPort]bool{}
 	nameTaken := j.isNameTaken()
 	for _, x := range j.m.roster.list() {
 		addr, err := netip.ParseAddrPort(x.Addr)

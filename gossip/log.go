@@ -43,7 +43,8 @@ func (l *logWriter) logLine(line string) {
 	line = strings.TrimSpace(line)
 	level, text, ok := strings.Cut(strings.TrimPrefix(line, "["), "] ")
 	if !ok {
-		level, text = "", line
+		level = ""
+		text = line
 	}
 	text = strings.TrimPrefix(text, "memberlist: ")
 	text, _, _ = strings.Cut(text, " meta:(") // hundreds of numbers follow
@@ -64,7 +65,8 @@ func (l *logWriter) logLine(line string) {
 // logChanges logs membership changes and memberlist's output until end is closed. It also reselects the
 // encryption key after each change.
 func (m *Membership) logChanges(changed <-chan struct{}, end <-chan struct{}) {
-	logged, conflicts := map[string]State{m.config.Name: Alive}, map[string]time.Time{}
+	logged := map[string]State{m.config.Name: Alive}
+	conflicts := map[string]time.Time{}
 	for {
 		select {
 		case <-changed:
@@ -99,7 +101,8 @@ func (m *Membership) logStates(logged map[string]State) {
 }
 
 func (m *Membership) logState(x Member, before State, known bool) {
-	log, attrs := m.config.Logger, []any{"gateway", x.Name, "address", x.Addr}
+	log := m.config.Logger
+	attrs := []any{"gateway", x.Name, "address", x.Addr}
 	switch {
 	case x.State == Suspect, x.State == Alive && known && before == Suspect:
 		log.Debug("gateway is "+x.State.String(), attrs...) // frequent on a lossy network

@@ -118,9 +118,11 @@ func (m *Membership) prepare() (err error) {
 		advertise = netip.AddrPortFrom(advertise.Addr(), m.transport.port())
 	}
 	m.transport.advertise = advertise
-	m.logWriter, m.restarts = newLogWriter(c.Logger), newRestartDetector()
+	m.logWriter = newLogWriter(c.Logger)
+	m.restarts = newRestartDetector()
 	m.roster = newRoster(Member{Name: c.Name, Addr: advertise.String(), State: Alive, Since: time.Now(), Meta: m.meta})
-	m.transport.reached, m.transport.paths = m.roster.reached, newPaths(c.Profile)
+	m.transport.reached = m.roster.reached
+	m.transport.paths = newPaths(c.Profile)
 	return nil
 }
 
@@ -205,7 +207,8 @@ func (m *Membership) UpdateMeta(change func(*Meta)) error {
 	if err != nil {
 		return fmt.Errorf("gossip: %w", err)
 	}
-	m.meta, m.encoded = meta, encoded
+	m.meta = meta
+	m.encoded = encoded
 	m.roster.markAlive(m.config.Name, m.Addr(), meta)
 	retry.Wake(m.republish)
 	return nil
@@ -226,19 +229,36 @@ const protocolLabel = "1"
 
 // memberlistConfig builds the memberlist configuration.
 func (m *Membership) memberlistConfig() *memberlist.Config {
-	p, e, c := m.config.Profile, events{m}, memberlist.DefaultLANConfig()
-	c.Name, c.Transport, c.Keyring = m.config.Name, m.transport, m.keys.ring
-	c.BindAddr, c.BindPort = m.bind.Addr().String(), int(m.transport.port())
-	c.Delegate, c.Events, c.Conflict, c.Alive, c.Ping = e, e, e, e, e
+	p := m.config.Profile
+	e := events{m}
+	c := memberlist.DefaultLANConfig()
+	c.Name = m.config.Name
+	c.Transport = m.transport
+	c.Keyring = m.keys.ring
+	c.BindAddr = m.bind.Addr().String()
+	c.BindPort = int(m.transport.port())
+	c.Delegate = e
+	c.Events = e
+	c.Conflict = e
+	c.Alive = e
+	c.Ping = e
 	c.Label = protocolLabel
 	c.Logger = log.New(m.logWriter, "", 0)
 	c.EnableCompression = false // packets are too small to benefit
 	c.UDPBufferSize = 1200      // small enough for tunnels; see transport.LimitSegments
 
-	c.ProbeInterval, c.ProbeTimeout, c.IndirectChecks = p.ProbeInterval, p.ProbeTimeout, p.IndirectChecks
-	c.SuspicionMult, c.SuspicionMaxTimeoutMult, c.AwarenessMaxMultiplier = p.SuspicionMult, p.SuspicionMaxMult, p.MaxAwareness
-	c.GossipInterval, c.GossipNodes, c.GossipToTheDeadTime = p.GossipInterval, p.GossipNodes, p.GossipToTheDead
-	c.RetransmitMult, c.PushPullInterval, c.TCPTimeout = p.RetransmitMult, p.PushPullInterval, p.StreamTimeout
+	c.ProbeInterval = p.ProbeInterval
+	c.ProbeTimeout = p.ProbeTimeout
+	c.IndirectChecks = p.IndirectChecks
+	c.SuspicionMult = p.SuspicionMult
+	c.SuspicionMaxTimeoutMult = p.SuspicionMaxMult
+	c.AwarenessMaxMultiplier = p.MaxAwareness
+	c.GossipInterval = p.GossipInterval
+	c.GossipNodes = p.GossipNodes
+	c.GossipToTheDeadTime = p.GossipToTheDead
+	c.RetransmitMult = p.RetransmitMult
+	c.PushPullInterval = p.PushPullInterval
+	c.TCPTimeout = p.StreamTimeout
 	c.DeadNodeReclaimTime = p.ReclaimTime
 	return c
 }

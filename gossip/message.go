@@ -17,7 +17,8 @@ const maxMessages = 64
 // Send sends a best-effort message to a member, in a single encrypted UDP packet. It sends even if the member
 // is considered dead. The message is silently dropped if the member is unknown or Run is not running.
 func (m *Membership) Send(to string, b []byte) {
-	list, members := m.list.Load(), m.Members()
+	list := m.list.Load()
+	members := m.Members()
 	i := slices.IndexFunc(members, func(x Member) bool { return x.Name == to })
 	if list == nil || i < 0 {
 		return

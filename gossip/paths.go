@@ -77,7 +77,8 @@ func (ps *paths) extraTime(addr string) (extra time.Duration) {
 func (ps *paths) recordUDPResponse(addr string, roundTrip time.Duration) {
 	ps.with(addr, func(p *path) {
 		p.recordRTT(roundTrip)
-		p.udpFailingSince, p.tcpResponds = time.Time{}, false
+		p.udpFailingSince = time.Time{}
+		p.tcpResponds = false
 	})
 }
 

@@ -50,7 +50,8 @@ func (m *Membership) probe(ctx context.Context, name string) error {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	closed, responded := make(chan bool, 1), make(chan bool, 1)
+	closed := make(chan bool, 1)
+	responded := make(chan bool, 1)
 	go func() { closed <- m.awaitPortsClosed(ctx, x) }()
 	go func() {
 		for range m.config.Profile.ProbeAttempts {

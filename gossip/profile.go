@@ -64,9 +64,13 @@ func Wired() Profile {
 // about two seconds, and brief interference does not cause false positives.
 func Wifi() Profile {
 	p := Wired()
-	p.ProbeInterval, p.IdleProbeInterval, p.ProbeTimeout = 300*time.Millisecond, 450*time.Millisecond, 200*time.Millisecond
-	p.SuspicionMult, p.SuspicionMaxMult = 4, 6
-	p.StreamTimeout, p.LeaveTimeout = 4*time.Second, 3*time.Second
+	p.ProbeInterval = 300 * time.Millisecond
+	p.IdleProbeInterval = 450 * time.Millisecond
+	p.ProbeTimeout = 200 * time.Millisecond
+	p.SuspicionMult = 4
+	p.SuspicionMaxMult = 6
+	p.StreamTimeout = 4 * time.Second
+	p.LeaveTimeout = 3 * time.Second
 	return p
 }
 

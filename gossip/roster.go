@@ -64,7 +64,8 @@ func (r *roster) markAlive(name, addr string, meta Meta) {
 		m = &Member{Name: name, State: Left}
 		r.members[name] = m
 	}
-	m.Addr, m.Meta = addr, meta
+	m.Addr = addr
+	m.Meta = meta
 	maps.DeleteFunc(r.conflicts, func(_ string, c Conflict) bool { return c.Name != name && (c.Other == addr || c.Addr == addr) }) // it was renamed
 	r.setState(m, Alive)
 	r.watchers.Wake()
@@ -108,7 +109,8 @@ func (r *roster) reached(name string, ok bool) {
 // setState sets a member's state. Since is updated only if the state changes.
 func (r *roster) setState(m *Member, to State) {
 	if m.State != to || m.Since.IsZero() {
-		m.State, m.Since = to, time.Now()
+		m.State = to
+		m.Since = time.Now()
 	}
 }
 

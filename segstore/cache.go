@@ -81,7 +81,8 @@ func (c *fileCache) evict() {
 	var found *cachedFile
 	for name, f := range c.files {
 		if found == nil || f.last < found.last {
-			oldest, found = name, f
+			oldest = name
+			found = f
 		}
 	}
 	c.drop(oldest)
@@ -208,9 +209,11 @@ func readFooter(f vfs.File, size int64, whole bool) (segment.Footer, error) {
 	if err != nil {
 		return segment.Footer{}, err
 	}
-	need, parse := t.SummarySize(), segment.ParseSummary
+	need := t.SummarySize()
+	parse := segment.ParseSummary
 	if whole {
-		need, parse = t.Size(), segment.ParseFooter
+		need = t.Size()
+		parse = segment.ParseFooter
 	}
 	if need > size {
 		return segment.Footer{}, fmt.Errorf("segment footer needs %d bytes, but the file has only %d", need, size)

@@ -39,7 +39,8 @@ func (c *CommitDelay) Ended(n int, took time.Duration, now time.Time) {
 		c.typical = took
 	}
 	c.typical += (took - c.typical) / delayHistory
-	c.expected, c.until = n, now.Add(min(max(c.typical/delayDivisor, c.Min), c.typical, maxDelay))
+	c.expected = n
+	c.until = now.Add(min(max(c.typical/delayDivisor, c.Min), c.typical, maxDelay))
 	if c.skip > 0 {
 		c.skip--
 		c.expected = 0
@@ -73,7 +74,8 @@ func (c *CommitDelay) Waited(arrived int) {
 // has a single source, whose groups are delayed by package ingest instead.
 func (l *lane) awaitGroups(timer *time.Timer) {
 	first, stopped := l.queued()
-	here, waited := first, false
+	here := first
+	waited := false
 	for first > 0 && !stopped {
 		wait := l.delay.Wait(here, time.Now())
 		if wait == 0 {

@@ -96,12 +96,15 @@ func (t *timeline) addGap(g gap, now int64) {
 	if len(t.Gaps) <= maxGaps {
 		return
 	}
-	least, leastShare, later := 1, 1.0, int64(0)
+	least := 1
+	leastShare := 1.0
+	later := int64(0)
 	for i := len(t.Gaps) - 1; i > 0; i-- {
 		g := t.Gaps[i]
 		later += g.Likely
 		if share := float64(g.Likely) / float64(now-g.Age+later+1); share < leastShare {
-			least, leastShare = i, share
+			least = i
+			leastShare = share
 		}
 	}
 	t.Gaps[least-1].Likely += t.Gaps[least].Likely
@@ -111,12 +114,14 @@ func (t *timeline) addGap(g gap, now int64) {
 
 // beginBoot is called when the store is first opened in a boot, at the given age.
 func (t *timeline) beginBoot(name string, uptime, age int64) {
-	t.Boot, t.Uptime = name, uptime
+	t.Boot = name
+	t.Uptime = uptime
 	if !t.Current.Known {
 		return
 	}
 	t.addGap(t.lastPowerOff(), age)
-	t.Previous, t.PreviousEnd = t.Current, age
+	t.Previous = t.Current
+	t.PreviousEnd = age
 	t.Current = bootClock{}
 }
 

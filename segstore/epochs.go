@@ -102,7 +102,8 @@ func decodeEpochs(b []byte) (c epochCache, err error) {
 			return nil, errors.New("snapshot: malformed leader epochs")
 		}
 		last = epochStart{last.Epoch + int32(epoch), last.Start + int64(start)}
-		c, b = append(c, last), b[n+m:]
+		c = append(c, last)
+		b = b[n+m:]
 	}
 	return c, nil
 }

@@ -169,7 +169,8 @@ func (l *Log) lastExpired(b bounds, end int64, isExpired func(segment.Arrival) b
 				l.oldest.Store(&oldestSpan{span.Arrival, b})
 				return last
 			}
-			last, at = span, span.Next
+			last = span
+			at = span.Next
 			if at >= end {
 				break
 			}
@@ -258,7 +259,8 @@ func (r *arrivalReader) at(offset, fallback int64) segment.Arrival {
 	}
 	period := func(a segment.Arrival) int64 { return a.Age() / spanWidth.Milliseconds() }
 	for len(r.spans) > 1 {
-		this, next := r.spans[0].Arrival, r.spans[1].Arrival
+		this := r.spans[0].Arrival
+		next := r.spans[1].Arrival
 		if period(this) != period(next) || this.Lag() != next.Lag() || r.clock.hasGapBetween(this.Age(), next.Age()) {
 			break
 		}

@@ -70,12 +70,15 @@ func (l *Log) skipIntact(offset int64, damaged map[uint64]bool) int64 {
 	defer l.mu.Unlock()
 	i := sort.Search(len(l.extents), func(i int) bool { return l.extents[i].base > offset })
 	for ; ; i++ {
-		from, to, next := uint64(0), uint64(math.MaxUint64), int64(math.MaxInt64)
+		from := uint64(0)
+		to := uint64(math.MaxUint64)
+		next := int64(math.MaxInt64)
 		if i > 0 {
 			from = l.extents[i-1].segment
 		}
 		if i < len(l.extents) {
-			to, next = l.extents[i].segment, l.extents[i].base
+			to = l.extents[i].segment
+			next = l.extents[i].base
 		}
 		for id := range damaged {
 			if from <= id && id <= to {

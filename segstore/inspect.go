@@ -130,7 +130,8 @@ func (in *Inspector) Segments() []SegmentSummary {
 		s := SegmentSummary{File: slotName(f.slot), Slot: f.slot, Bytes: f.size, State: "open"}
 		switch {
 		case f.damaged != nil:
-			s.State, s.Problem = "damaged", f.damaged.Error()
+			s.State = "damaged"
+			s.Problem = f.damaged.Error()
 		case f.spare:
 			s.State = "spare"
 		case f.sealed && in.live != nil && !in.live[f.id]:
@@ -139,7 +140,10 @@ func (in *Inspector) Segments() []SegmentSummary {
 			s.State = "sealed"
 		}
 		if f.id != 0 {
-			s.ID, s.FirstSeq, s.LastSeq, s.AgeMillis = f.id, f.first, f.last, f.age
+			s.ID = f.id
+			s.FirstSeq = f.first
+			s.LastSeq = f.last
+			s.AgeMillis = f.age
 			s.Lane = laneName(f.lane)
 		}
 		out = append(out, s)
@@ -164,7 +168,8 @@ func (in *Inspector) Walk(slot uint32, fn func(segment.Commit) error, damaged fu
 	if in.slots[i].spare {
 		return nil
 	}
-	f, seqEnd := in.slots[i], uint64(0)
+	f := in.slots[i]
+	seqEnd := uint64(0)
 	if f.sealed {
 		seqEnd = f.last + 1
 	}
@@ -194,7 +199,10 @@ func (in *Inspector) Packs() (out []PackSummary) {
 			out = append(out, s)
 			continue
 		}
-		s.First, s.Last, s.Blocks, s.RawBytes = f.First, f.Next-1, int(f.Blocks), f.RawBytes
+		s.First = f.First
+		s.Last = f.Next - 1
+		s.Blocks = int(f.Blocks)
+		s.RawBytes = f.RawBytes
 		s.Partition = fmt.Sprintf("partition number %d", f.Partition)
 		if id, ok := in.Names()[f.Partition]; ok {
 			s.Partition = id.String()

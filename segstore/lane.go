@@ -222,7 +222,8 @@ func (l *lane) run() {
 		}
 		l.awaitGroups(timer)
 		l.queueMu.Lock()
-		groups, stopped := l.queue, l.stopped
+		groups := l.queue
+		stopped := l.stopped
 		l.queue = nil
 		l.queueMu.Unlock()
 		if len(groups) > 0 {
@@ -393,7 +394,8 @@ var zeroPage = make([]byte, segment.PageSize)
 func (l *lane) register() {
 	seg := &segmentInfo{id: l.header.ID, slot: l.slot, lane: l.index, firstSeq: l.header.FirstSeq, size: int64(l.header.SizeBytes)}
 	l.activeMu.Lock()
-	l.active, l.activeIndex = seg, segment.Index{}
+	l.active = seg
+	l.activeIndex = segment.Index{}
 	l.activeMu.Unlock()
 	l.store.segments.add(seg)
 	l.store.pool.makeSpare(l.snapMark)

@@ -231,7 +231,8 @@ func (l *Log) Retain(offset int64) {
 // Until ForgetCursor is called, no other caller may raise the released offset; retention asserts this.
 func (l *Log) SetCursor(offset int64) {
 	l.mu.Lock()
-	l.cursor, l.released = offset, max(l.start, min(l.released, offset))
+	l.cursor = offset
+	l.released = max(l.start, min(l.released, offset))
 	l.mu.Unlock()
 	l.Release(offset)
 }
@@ -296,7 +297,8 @@ func (l *Log) extend(id uint64, base int64, times segment.Times) {
 	}
 	if n := len(l.extents); n > 0 && l.extents[n-1].segment == id {
 		last := &l.extents[n-1]
-		last.base, last.times = min(base, last.base), last.times.Add(times)
+		last.base = min(base, last.base)
+		last.times = last.times.Add(times)
 		return
 	}
 	if len(l.extents) >= maxExtents {
@@ -308,10 +310,12 @@ func (l *Log) extend(id uint64, base int64, times segment.Times) {
 // thinExtents removes the extent whose neighbors are closest together, so that all extents span a similar
 // number of segments. Extents that mark a truncation are skipped.
 func (l *Log) thinExtents() {
-	at, closest := 0, uint64(math.MaxUint64)
+	at := 0
+	closest := uint64(math.MaxUint64)
 	for i := 1; i < len(l.extents)-1; i++ {
 		if distance := l.extents[i+1].segment - l.extents[i-1].segment; distance < closest && !l.extents[i].isTruncation {
-			at, closest = i, distance
+			at = i
+			closest = distance
 		}
 	}
 	if at > 0 {
@@ -325,7 +329,9 @@ func (l *Log) truncateTo(id uint64, offset int64) {
 	l.truncateExtents(id, offset)
 	l.truncated += l.end - offset
 	l.truncations++
-	l.end, l.hw, l.released = offset, min(l.hw, offset), min(l.released, offset)
+	l.end = offset
+	l.hw = min(l.hw, offset)
+	l.released = min(l.released, offset)
 	l.maxReleased = min(l.maxReleased, offset)
 	l.epochs.truncate(offset)
 	l.lastEpoch = l.epochs.last()
@@ -385,9 +391,12 @@ func (l *Log) advanceStart(offset, age int64) (dropped int64) {
 		dropped = offset - from - l.store.lostBetween(l.ref, from, offset)
 	}
 	if dropped > 0 {
-		l.dropped, l.droppedAt = l.dropped+dropped, l.store.clock.age()
+		l.dropped = l.dropped + dropped
+		l.droppedAt = l.store.clock.age()
 	}
-	l.start, l.released, l.deletedAge = offset, max(l.released, offset), max(l.deletedAge, age)
+	l.start = offset
+	l.released = max(l.released, offset)
+	l.deletedAge = max(l.deletedAge, age)
 	for len(l.extents) > 1 && l.extents[1].base <= offset {
 		l.extents = l.extents[1:]
 	}
@@ -409,7 +418,8 @@ func (l *Log) leaveSegment(id, nextID uint64, next int64) {
 		return
 	}
 	if i+1 < len(l.extents) && l.extents[i+1].segment > nextID && l.extents[i+1].base > next {
-		l.extents[i].segment, l.extents[i].base = nextID, next // the extent spans several segments; see thinExtents
+		l.extents[i].segment = nextID // the extent spans several segments; see thinExtents
+		l.extents[i].base = next
 		return
 	}
 	l.extents = slices.Delete(l.extents, i, i+1)
@@ -453,7 +463,8 @@ func parseLogStart(b []byte) logStart {
 	var v [7]uint64
 	for i := range v {
 		if len(b) >= 8 {
-			v[i], b = binary.BigEndian.Uint64(b), b[8:]
+			v[i] = binary.BigEndian.Uint64(b)
+			b = b[8:]
 		}
 	}
 	cuts, rest := parseCuts(b)

@@ -106,7 +106,10 @@ func (l *Log) ConfirmLoss(first, last int64) {
 func (l *Log) reportLoss(x loss) {
 	s := l.store
 	l.mu.Lock() // keeps retention from dropping the same records concurrently and counting them twice
-	x.Ref, x.First, x.Epoch, x.Age = l.ref, max(x.First, l.released), l.lastEpoch, s.clock.age()
+	x.Ref = l.ref
+	x.First = max(x.First, l.released)
+	x.Epoch = l.lastEpoch
+	x.Age = s.clock.age()
 	fresh := s.updateLosses(func(all []loss) []loss { return addLoss(all, x) })
 	l.mu.Unlock()
 	if !fresh {
@@ -135,7 +138,8 @@ func (l *Log) withdrawLosses(r offsets) {
 	l.store.updateLosses(func(all []loss) (rest []loss) {
 		for _, x := range all {
 			_, epochEnd := l.epochs.endOffset(x.Epoch, l.end)
-			first, next := max(x.First, r.first), min(x.Last+1, r.next, epochEnd)
+			first := max(x.First, r.first)
+			next := min(x.Last+1, r.next, epochEnd)
 			if x.Ref != l.ref || x.Final || first >= next {
 				rest = append(rest, x)
 				continue
@@ -226,19 +230,26 @@ func (l loss) merge(k loss) loss {
 	l.Intact += max(0, k.First-l.Last-1, l.First-k.Last-1)
 	l.Dismissed = l.Dismissed && k.Dismissed
 	l.Final = l.Final || k.Final || l.Intact > 0 // it is no longer known which records are the intact ones
-	l.Epoch, l.Age = min(l.Epoch, k.Epoch), min(l.Age, k.Age)
-	l.First, l.Last, l.Unknown = min(l.First, k.First), max(l.Last, k.Last), max(l.Unknown, k.Unknown)
+	l.Epoch = min(l.Epoch, k.Epoch)
+	l.Age = min(l.Age, k.Age)
+	l.First = min(l.First, k.First)
+	l.Last = max(l.Last, k.Last)
+	l.Unknown = max(l.Unknown, k.Unknown)
 	return l
 }
 
 // joinLosses merges the two losses of a partition that are closest to each other. If no
 // partition has two, it removes the oldest loss.
 func joinLosses(all []loss) []loss {
-	from, to, least := 0, 0, int64(math.MaxInt64)
+	from := 0
+	to := 0
+	least := int64(math.MaxInt64)
 	for i, a := range all {
 		for k, b := range all[:i] {
 			if gap := max(a.First-b.Last, b.First-a.Last); a.Ref == b.Ref && gap < least {
-				from, to, least = k, i, gap
+				from = k
+				to = i
+				least = gap
 			}
 		}
 	}
@@ -273,7 +284,9 @@ func (s *Store) SetWithoutReplicas() error {
 		s.log.Warn("the disk lost drained or dropped records at the end of a log: the log continues after them", "partition", g.Partition(), "end", g.EndOffset(), "next", at)
 		g.mu.Lock()
 		if !s.opened.Clean && g.tailUnknown == 0 {
-			g.tailFirst, g.tailNext, g.tailUnknown = at, at, s.cfg.SegmentBytes
+			g.tailFirst = at
+			g.tailNext = at
+			g.tailUnknown = s.cfg.SegmentBytes
 		}
 		g.mu.Unlock()
 		if _, err := s.Commit(Entry{Log: g, Reset: true, Offset: at}); err != nil {
@@ -318,16 +331,19 @@ func (s *Store) findLostEnds(files []slotInfo) {
 		s.maxLostBytes = s.pool.maxBytes
 	}
 	for _, l := range s.lanes {
-		unknown, sure := (gone+unidentified)*s.cfg.SegmentBytes, gone > 0
+		unknown := (gone + unidentified) * s.cfg.SegmentBytes
+		sure := gone > 0
 		switch {
 		case l.active != nil:
 			unknown = l.missingBytes()
 			sure = unknown > 0
 		case len(files) == 0:
-			unknown, sure = s.maxLostBytes, true
+			unknown = s.maxLostBytes
+			sure = true
 		}
 		if l.lostEnd {
-			unknown, sure = max(unknown, s.cfg.SegmentBytes), true
+			unknown = max(unknown, s.cfg.SegmentBytes)
+			sure = true
 		}
 		for _, g := range s.Logs() {
 			if g.lane != l || unknown == 0 {
@@ -337,7 +353,8 @@ func (s *Store) findLostEnds(files []slotInfo) {
 				continue
 			}
 			if g.tailNext == 0 {
-				g.tailFirst, g.tailNext = g.end, g.end
+				g.tailFirst = g.end
+				g.tailNext = g.end
 			}
 			g.tailUnknown = unknown
 			if sure {
@@ -401,7 +418,8 @@ func (l *Log) hasLostEnd() bool { return l.get(&l.tailNext)+l.get(&l.tailUnknown
 func (s *Store) findLossesOf(g *Log) error {
 	g.mu.Lock()
 	end := loss{First: g.tailFirst, Last: g.tailNext - 1, Unknown: g.tailUnknown, Final: true}
-	g.tailNext, g.tailUnknown = 0, 0
+	g.tailNext = 0
+	g.tailUnknown = 0
 	g.mu.Unlock()
 	g.reportLoss(end)
 	for at := g.get(&g.released); ; {

@@ -74,7 +74,8 @@ func (w *manifest) encode() ([]byte, error) {
 }
 
 func parseManifest(b []byte) (*manifest, error) {
-	w, n := &manifest{}, int64(0)
+	w := &manifest{}
+	n := int64(0)
 	if len(b) >= manifestHeaderLen {
 		n = int64(binary.BigEndian.Uint32(b)) // a 32-bit int could be negative
 	}
@@ -196,7 +197,8 @@ func (s *Store) writeOver(path string, data []byte, at int64) error {
 func (s *Store) updateManifest() {
 	s.manifestMu.Lock()
 	written := s.stats.bytesWritten.Load()
-	grown, enough := written-s.bytesAtManifest, min(manifestGrowthFactor*s.manifestHalf, written/manifestStartDivisor)
+	grown := written - s.bytesAtManifest
+	enough := min(manifestGrowthFactor*s.manifestHalf, written/manifestStartDivisor)
 	s.manifestMu.Unlock()
 	if !s.manifestDue.Swap(false) && (grown == 0 || grown < enough) {
 		return

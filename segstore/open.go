@@ -72,7 +72,9 @@ func Open(cfg Config) (*Store, error) {
 		}
 		return nil, fmt.Errorf("open store %s: %w", cfg.Dir, err)
 	}
-	s.opened.Segments, s.opened.Damaged, s.opened.Took = s.segments.count(), int(s.stats.damaged.Load()), time.Since(began)
+	s.opened.Segments = s.segments.count()
+	s.opened.Damaged = int(s.stats.damaged.Load())
+	s.opened.Took = time.Since(began)
 	for _, l := range s.lanes {
 		go l.run()
 	}
@@ -109,7 +111,10 @@ func (s *Store) open() error {
 			return err
 		}
 	}
-	s.manifest, s.id, s.incarnation, s.manifestNumber = w, w.Store, w.Starts, w.Number
+	s.manifest = w
+	s.id = w.Store
+	s.incarnation = w.Starts
+	s.manifestNumber = w.Number
 	s.writer = cmp.Or(s.cfg.Version, w.Writer)
 	err = s.recover()
 	if errors.Is(err, ErrFormat) && w.Writer != "" {
@@ -257,7 +262,8 @@ func (s *Store) recover() error {
 		nextNumber: nextPackNumber(s.foundPacks),
 	}
 	s.pool.nextSlot = max(s.pool.nextSlot, s.manifest.NextSlot)
-	byLane, wrongStore := make([][]slotInfo, len(s.lanes)), ""
+	byLane := make([][]slotInfo, len(s.lanes))
+	wrongStore := ""
 	bySlot := map[uint32]slotInfo{}
 	if err := s.findLanes(slots); err != nil {
 		return err
@@ -408,7 +414,8 @@ func (s *Store) listSlots() ([]slotInfo, error) {
 					return s.readSlotHead(&out[i], file)
 				})
 				if errors.Is(errs[w], fs.ErrNotExist) { // deleted by a running gateway while an Inspector reads the store
-					out[i].size, errs[w] = -1, nil
+					out[i].size = -1
+					errs[w] = nil
 				}
 			}
 		})
@@ -418,7 +425,8 @@ func (s *Store) listSlots() ([]slotInfo, error) {
 	for _, f := range out {
 		s.pool.total += f.size
 	}
-	s.pool.slots, s.foundPacks = len(out), s.readPackHeaders(packs)
+	s.pool.slots = len(out)
+	s.foundPacks = s.readPackHeaders(packs)
 	for _, f := range s.foundPacks {
 		s.pool.countPacks(1, f.allocated())
 	}
@@ -443,7 +451,12 @@ func (s *Store) readSlotHead(f *slotInfo, file vfs.File) error {
 		footer, err = readFooter(file, f.size, false)
 	}
 	if err == nil {
-		f.id, f.first, f.last, f.age, f.lane, f.sealed = footer.SegmentID, footer.FirstSeq, footer.LastSeq, footer.AgeMillis, footer.Lane, true
+		f.id = footer.SegmentID
+		f.first = footer.FirstSeq
+		f.last = footer.LastSeq
+		f.age = footer.AgeMillis
+		f.lane = footer.Lane
+		f.sealed = true
 		f.logs = summarize(footer.Index)
 		return nil
 	}
@@ -461,7 +474,11 @@ func (s *Store) readSlotHead(f *slotInfo, file vfs.File) error {
 	if isDeviceError(err) {
 		return err
 	}
-	f.id, f.first, f.lane, f.hasNoLane, f.damaged = h.ID, h.FirstSeq, h.Lane, hasNoLane, err
+	f.id = h.ID
+	f.first = h.FirstSeq
+	f.lane = h.Lane
+	f.hasNoLane = hasNoLane
+	f.damaged = err
 	if err == nil && h.Store != s.id {
 		f.damaged = ErrWrongStore
 	}
@@ -487,7 +504,8 @@ func (s *Store) findLanes(files []slotInfo) error {
 		err := s.findLane(f, partitions)
 		for _, before := range files {
 			if err != nil && before.sealed && before.last+1 == f.first { // f continues that segment's journal
-				f.lane, err = before.lane, nil
+				f.lane = before.lane
+				err = nil
 			}
 		}
 		if isDeviceError(err) {

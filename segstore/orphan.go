@@ -63,7 +63,8 @@ func (s *Store) orphanName(stream string) string {
 	defer s.mu.RUnlock()
 	number, previous, isOrphan := metadata.ParseOrphanName(stream)
 	if !isOrphan {
-		number, previous = 0, stream
+		number = 0
+		previous = stream
 		if first := s.logs[metadata.PartitionID{Stream: stream}]; first != nil {
 			number = first.ref
 		}
@@ -171,7 +172,8 @@ func (s *Store) rename(stream, to string, partitions []int32) error {
 		}
 		r.old.Refs = append(r.old.Refs, g.ref)
 	}
-	r.next.Refs, r.next.Config.Name = r.old.Refs, to
+	r.next.Refs = r.old.Refs
+	r.next.Config.Name = to
 	if partitions != nil {
 		if err := s.planSplit(&r, partitions); err != nil {
 			return err
@@ -183,7 +185,8 @@ func (s *Store) rename(stream, to string, partitions []int32) error {
 		return err
 	}
 	if to == "" {
-		r.next.Config.Name, r.next.Removed = stream, s.segments.lastID()+1
+		r.next.Config.Name = stream
+		r.next.Removed = s.segments.lastID() + 1
 	}
 	var stateChange *change
 	var undo func()
@@ -206,10 +209,12 @@ func (s *Store) planSplit(r *streamRename, partitions []int32) error {
 	if err != nil {
 		return err
 	}
-	r.next, r.rest = next, &streamRecord{Config: r.old.Config, Refs: slices.Clone(r.old.Refs)}
+	r.next = next
+	r.rest = &streamRecord{Config: r.old.Config, Refs: slices.Clone(r.old.Refs)}
 	for p, ref := range r.old.Refs {
 		if slices.Contains(partitions, int32(p)) {
-			r.rest.Refs[p], r.next.Refs[p] = r.next.Refs[p], ref
+			r.rest.Refs[p] = r.next.Refs[p]
+			r.next.Refs[p] = ref
 		}
 	}
 	return nil
@@ -264,7 +269,8 @@ func (s *State) rename(r *streamRename) (c *change, undo func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c = &change{}
-	old, next := r.old, r.next
+	old := r.old
+	next := r.next
 	var gone []stateEntry
 	drop := func(keys keyRange) {
 		s.version++

@@ -50,13 +50,15 @@ func (p *pacer) readAt(f vfs.File, b []byte, off int64, paced bool) error {
 			time.Sleep(time.Until(p.pauseUntil))
 			p.awaitCommits()
 		}
-		n, began := min(len(b), pacedChunkBytes), time.Now()
+		n := min(len(b), pacedChunkBytes)
+		began := time.Now()
 		if _, err := f.ReadAt(b[:n], off); err != nil {
 			return err
 		}
 		now := time.Now()
 		p.pauseUntil = now.Add(min(pacedPauseFactor*now.Sub(began), maxPacedWait))
-		b, off = b[n:], off+int64(n)
+		b = b[n:]
+		off = off + int64(n)
 	}
 	return nil
 }

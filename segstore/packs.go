@@ -91,7 +91,8 @@ func parseCuts(b []byte) (cuts []cut, rest []byte) {
 		if n <= 0 || m <= 0 {
 			return cuts, b
 		}
-		cuts, b = append(cuts, cut{generation, int64(offset)}), b[n+m:]
+		cuts = append(cuts, cut{generation, int64(offset)})
+		b = b[n+m:]
 	}
 }
 

@@ -40,7 +40,9 @@ func (r *repacker) smallPacksBefore(l *Log, first, size int64, space *int64) (ra
 			break
 		}
 		ranges = append(l.agedRanges(p), ranges...)
-		first, size, *space = p.offsets.first, size+p.Size(), *space-p.Size()
+		first = p.offsets.first
+		size = size + p.Size()
+		*space = *space - p.Size()
 	}
 	return ranges
 }
@@ -71,7 +73,9 @@ func (r *repacker) overlaps(l *Log) []packView {
 	}
 	packs := l.packsIn(allOffsets)
 	for len(packs) > 0 {
-		n, next, size := 1, packs[0].offsets.next, packs[0].Size()
+		n := 1
+		next := packs[0].offsets.next
+		size := packs[0].Size()
 		for ; n < len(packs); n++ {
 			p := packs[n]
 			arePatches := p.IsPatch && packs[n-1].IsPatch
@@ -79,7 +83,8 @@ func (r *repacker) overlaps(l *Log) []packView {
 			if p.offsets.first >= next && !continuesPatch {
 				break
 			}
-			next, size = max(next, p.offsets.next), size+p.Size()
+			next = max(next, p.offsets.next)
+			size = size + p.Size()
 		}
 		damaged := packs[0].damaged.Load() && !packs[0].IsPatch
 		if (n > 1 || damaged) && !slices.ContainsFunc(packs[:n], func(p packView) bool { return !due(p) }) {
@@ -109,9 +114,11 @@ func (r *repacker) mergeOverlaps(ctx context.Context) bool {
 			return true
 		}
 		var ranges []agedRange
-		all, size := offsets{math.MaxInt64, 0}, int64(0)
+		all := offsets{math.MaxInt64, 0}
+		size := int64(0)
 		for _, p := range group {
-			ranges, size = append(ranges, g.agedRanges(p)...), size+p.Size()
+			ranges = append(ranges, g.agedRanges(p)...)
+			size = size + p.Size()
 			all = offsets{min(all.first, p.offsets.first), max(all.next, p.offsets.next)}
 			p.retryAt.Store(int64(r.clock.Mono() + repackDelay))
 		}

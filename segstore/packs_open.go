@@ -98,7 +98,8 @@ func (s *Store) loadPacks() {
 			g.packs.retired = append(g.packs.retired, f.pack)
 		default:
 			g.packs.add(f.pack)
-			g.truncations, s.clock.ageBase = max(g.truncations, f.Generation), max(s.clock.ageBase, f.CreatedAge)
+			g.truncations = max(g.truncations, f.Generation)
+			s.clock.ageBase = max(s.clock.ageBase, f.CreatedAge)
 		}
 	}
 	for _, g := range s.refs {
@@ -138,7 +139,8 @@ func (l *Log) restoreEnd() {
 			l.observeEpochs(p)
 		}
 	}
-	l.end, l.lane.lostEnd = l.packs.end, true
+	l.end = l.packs.end
+	l.lane.lostEnd = true
 	l.lane.setUnclean()
 }
 
@@ -181,7 +183,8 @@ func (s *Store) checkPacks() error {
 			obsolete = append(obsolete, foundPack{pack: p})
 		}
 		g.countPackedOnce()
-		g.packs.retired, g.packs.segmentsAtOpen = nil, nil
+		g.packs.retired = nil
+		g.packs.segmentsAtOpen = nil
 	}
 	for _, f := range s.foundPacks {
 		switch {
@@ -227,7 +230,8 @@ func (l *Log) storeReplayedCuts() {
 // checkRecentPacks returns the damage found in packs that were written just before a crash or whose files are
 // too short.
 func (s *Store) checkRecentPacks() map[*pack][]packDamage {
-	damage, budget := map[*pack][]packDamage{}, int64(recentBytes)
+	damage := map[*pack][]packDamage{}
+	budget := int64(recentBytes)
 	slices.SortFunc(s.foundPacks, func(a, b foundPack) int { return cmp.Compare(b.name.number, a.name.number) })
 	for _, f := range s.foundPacks {
 		isRecent := !s.opened.Clean && budget > 0 && f.CreatedAge > s.clock.ageBase-recentAge
@@ -256,10 +260,12 @@ type heldRange struct {
 // immediately after Open. The segments are not freed until a pass has verified the packs.
 func (l *Log) countPackedOnce() {
 	for _, r := range l.packs.segmentsAtOpen {
-		seg, first := l.store.segments.byID[r.segment], max(r.first, l.start)
+		seg := l.store.segments.byID[r.segment]
+		first := max(r.first, l.start)
 		covered := first < r.next && l.packs.coveredTo(first, func(*pack) bool { return true }) >= r.next
 		if covered && seg.sealed.Load() {
-			seg.packedLogs, seg.packedAt = append(seg.packedLogs, l.ref), l.store.clock.Mono()
+			seg.packedLogs = append(seg.packedLogs, l.ref)
+			seg.packedAt = l.store.clock.Mono()
 			l.bytes -= r.bytes
 		}
 	}
@@ -275,14 +281,16 @@ func (l *Log) findMissing(damage map[*pack][]packDamage) {
 		first := p.First
 		for _, d := range damage[p] {
 			if d.offsets.next > first {
-				held, first = append(held, offsets{first, min(d.offsets.first, p.next)}), d.offsets.next
+				held = append(held, offsets{first, min(d.offsets.first, p.next)})
+				first = d.offsets.next
 			}
 		}
 		held = append(held, offsets{first, p.next})
 	}
 	held = slices.DeleteFunc(held, func(r offsets) bool { return r.first >= r.next })
 	slices.SortFunc(held, func(a, b offsets) int { return cmp.Compare(a.first, b.first) })
-	at, end := l.start, min(l.end, l.packs.reliedOn)
+	at := l.start
+	end := min(l.end, l.packs.reliedOn)
 	for _, r := range append(held, offsets{end, end}) {
 		if gap := (offsets{at, min(r.first, end)}); gap.first < gap.next {
 			l.reportMissing(gap)

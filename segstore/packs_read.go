@@ -53,7 +53,8 @@ func joinLost(first, second error) error {
 	if isDeviceError(b) {
 		both = *b // that copy may become readable again
 	}
-	both.FirstOffset, both.LastOffset = max(a.FirstOffset, b.FirstOffset), min(a.LastOffset, b.LastOffset)
+	both.FirstOffset = max(a.FirstOffset, b.FirstOffset)
+	both.LastOffset = min(a.LastOffset, b.LastOffset)
 	return &both
 }
 
@@ -80,7 +81,8 @@ func (l *Log) readPack(p packView, offset int64, b bounds, buf []byte, maxSize i
 				case h.NextOffset() > b.limit, len(buf) > start && len(buf)-start+len(one) > maxSize:
 					return nil
 				}
-				buf, at = append(buf, one...), h.NextOffset()
+				buf = append(buf, one...)
+				at = h.NextOffset()
 			}
 			if len(buf)-start >= maxSize {
 				return nil
@@ -235,7 +237,8 @@ func checkPack(h *packed.Header, f vfs.File, c *packed.Codec, intact func(packed
 	}
 	for at := h.First; at < h.Next; {
 		b, ok := blockAt(index, at, h.Next)
-		raw, failure := []byte(nil), cmp.Or(cause, errNoBlock)
+		raw := []byte(nil)
+		failure := cmp.Or(cause, errNoBlock)
 		if ok {
 			raw, failure = h.ReadBlock(f, c, b)
 		}
@@ -253,7 +256,8 @@ func checkPack(h *packed.Header, f vfs.File, c *packed.Codec, intact func(packed
 // below limit can match.
 func (l *Log) offsetForTimeInPacks(from, limit, time int64) int64 {
 	for _, p := range l.packsIn(offsets{from, limit}) {
-		at, next := max(from, p.offsets.first), min(limit, p.offsets.next)
+		at := max(from, p.offsets.first)
+		next := min(limit, p.offsets.next)
 		if at >= next || !l.store.mayHave(p.NewestAge, p.Times, time) {
 			continue
 		}

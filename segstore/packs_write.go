@@ -130,7 +130,8 @@ func (w *packWriter) writePack(span offsets, read source) (*pack, error) {
 	r.nextNumber++
 	p.Identity = packed.Identity{Store: r.storeID, Partition: l.ref, Lane: l.lane.index, IsPatch: w.isPatch, CreatedAge: r.clock.age()}
 	l.mu.Lock()
-	p.Generation, l.packs.writing = l.truncations, true
+	p.Generation = l.truncations
+	l.packs.writing = true
 	l.mu.Unlock()
 
 	out := &packFile{writer: w}

@@ -109,7 +109,9 @@ func (s *Store) patchUsage() (files int, records, bytes int64) {
 		g.mu.Lock()
 		for _, p := range g.packs.live {
 			if p.IsPatch {
-				files, records, bytes = files+1, records+p.next-max(p.First, g.start), bytes+p.Size()
+				files = files + 1
+				records = records + p.next - max(p.First, g.start)
+				bytes = bytes + p.Size()
 			}
 		}
 		g.mu.Unlock()
@@ -178,7 +180,8 @@ func (l *Log) readFromMemory(offset int64, b bounds, buf []byte, err error, maxS
 
 // findLost verifies the batches in raw and returns patches for those that cannot be read locally.
 func (l *Log) findLost(raw []byte) (lost []*patch, err error) {
-	next, generation := int64(-1), l.Truncations()
+	next := int64(-1)
+	generation := l.Truncations()
 	for at := 0; at < len(raw); {
 		h, one, _, err := batch.Cut(raw[at:])
 		if err == nil {
@@ -289,6 +292,7 @@ func (l *Log) addLost(lost []*patch, h batch.Header, raw []byte, generation uint
 		lost = append(lost, &patch{log: l, offsets: offsets{first: h.BaseOffset}, generation: generation})
 	}
 	p := lost[len(lost)-1]
-	p.next, p.batches = h.NextOffset(), raw[len(raw)-len(p.batches)-h.Size():]
+	p.next = h.NextOffset()
+	p.batches = raw[len(raw)-len(p.batches)-h.Size():]
 	return lost
 }

@@ -123,7 +123,8 @@ func (p *pool) limit() int64 { return p.maxBytes + p.extraBytes }
 func (p *pool) setLimit(least, most int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	before, current := p.extraBytes, max(p.limit(), p.ceiling) // the previous process may have had a higher limit
+	before := p.extraBytes
+	current := max(p.limit(), p.ceiling) // the previous process may have had a higher limit
 	p.extraBytes = max(0, max(least, min(current, most))-p.maxBytes)
 	return p.extraBytes > before
 }
@@ -236,7 +237,8 @@ func (p *pool) makeSpare(mark uint64) {
 func (p *pool) freeSlots() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	n, more := len(p.spare)+len(p.pending), int(math.Floor(float64(p.limit()-p.total+p.freedBytes)/float64(p.size)))
+	n := len(p.spare) + len(p.pending)
+	more := int(math.Floor(float64(p.limit()-p.total+p.freedBytes) / float64(p.size)))
 	if time.Since(p.noSpace) < noSpaceRetry {
 		more = min(more, int(p.freedBytes/p.size))
 	}
@@ -316,7 +318,8 @@ func (p *pool) discard(slot uint32, size int64) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.total, p.slots = p.total-size, p.slots-1
+	p.total = p.total - size
+	p.slots = p.slots - 1
 }
 
 func (p *pool) usage() (total, spareBytes int64, spare int) {
@@ -405,7 +408,8 @@ func (p *pool) write(ctx context.Context, slot uint32, pause time.Duration) (err
 			err = p.fs.Rename(tmp, p.path(slot))
 		}
 		if err == nil {
-			tmp, err = p.path(slot), p.fs.SyncDir(p.dir)
+			tmp = p.path(slot)
+			err = p.fs.SyncDir(p.dir)
 		}
 		if err != nil {
 			_ = p.fs.Remove(tmp)
@@ -496,7 +500,8 @@ func (p *pool) withdraw(keep int) (slot uint32, ok bool) {
 	if n < keep {
 		return 0, false
 	}
-	slot, p.spare = p.spare[n], p.spare[:n]
+	slot = p.spare[n]
+	p.spare = p.spare[:n]
 	p.slots--
 	return slot, true
 }
@@ -527,7 +532,8 @@ func (p *pool) packLimit() int64 { return p.maxBytes - int64(p.journalSlots())*p
 // amount when packLimit is ignored.
 func (p *pool) packSpace() (space, beyondLimit int64) {
 	p.mu.Lock()
-	ofSlots, isTight := int64(max(0, len(p.spare)-1))*p.size, p.fsFull
+	ofSlots := int64(max(0, len(p.spare)-1)) * p.size
+	isTight := p.fsFull
 	belowLimit := p.packLimit() - p.packBytes + p.freedBytes
 	beyondLimit = max(p.limit()-p.total+ofSlots, min(max(p.ceiling, p.limit())-p.total, 0)+p.size)
 	p.mu.Unlock()
@@ -553,7 +559,8 @@ func (p *pool) allocate(n, overdraft int64) bool {
 	if p.total+n > p.limit() && (overdraft == 0 || p.total+n > max(p.ceiling, p.limit())+overdraft) {
 		return false
 	}
-	p.total, p.packBytes = p.total+n, p.packBytes+n
+	p.total = p.total + n
+	p.packBytes = p.packBytes + n
 	return true
 }
 
@@ -561,7 +568,9 @@ func (p *pool) allocate(n, overdraft int64) bool {
 func (p *pool) countPacks(files int, bytes int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.packs, p.packBytes, p.total = p.packs+files, p.packBytes+bytes, p.total+bytes
+	p.packs = p.packs + files
+	p.packBytes = p.packBytes + bytes
+	p.total = p.total + bytes
 }
 
 // freePack is like free, but for a packed file; see freedPack.
@@ -569,7 +578,8 @@ func (p *pool) freePack(name fileName, size int64, removed func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.freed++
-	p.freedPacks, p.freedBytes = append(p.freedPacks, freedPack{name, size, p.freed, removed}), p.freedBytes+size
+	p.freedPacks = append(p.freedPacks, freedPack{name, size, p.freed, removed})
+	p.freedBytes = p.freedBytes + size
 }
 
 // removeFreedPacks removes the freed packs that are now safe to remove, and reports whether there were any. A
@@ -587,7 +597,9 @@ func (p *pool) removeFreedPacks() bool {
 		err := p.fs.Remove(p.pathOf(f.name))
 		p.mu.Lock()
 		if p.freedBytes -= f.size; err == nil || errors.Is(err, fs.ErrNotExist) {
-			p.packs, p.packBytes, p.total = p.packs-1, p.packBytes-f.size, p.total-f.size
+			p.packs = p.packs - 1
+			p.packBytes = p.packBytes - f.size
+			p.total = p.total - f.size
 			removed = append(removed, f.removed)
 			if !p.noSpace.IsZero() {
 				p.noSpace = time.Now().Add(-noSpaceRetry) // the next slot may fit now

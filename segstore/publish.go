@@ -42,7 +42,8 @@ func (l *lane) shareWithFollowers(commit []byte) {
 // index. A reader that got the bounds earlier can then tell from Log.truncations that they have changed, and
 // a reader that gets them later does not ask for removed records. l.writeMu must be held.
 func (l *lane) publish() {
-	l.active.lastSeq, l.active.age = l.seq-1, l.store.clock.age()
+	l.active.lastSeq = l.seq - 1
+	l.active.age = l.store.clock.age()
 	for _, p := range l.staged {
 		if p.entry.isTruncation() {
 			l.cutBounds(p)
@@ -107,7 +108,8 @@ func (l *lane) undo() {
 		g.mu.Lock()
 		g.clearInFlight()
 		g.epochs.truncate(g.end)
-		g.next, g.lastEpoch = g.end, g.epochs.last()
+		g.next = g.end
+		g.lastEpoch = g.epochs.last()
 		g.mu.Unlock()
 	}
 }

@@ -190,9 +190,12 @@ func (l *Log) locate(offset, limit int64) (run, error) {
 		l.mu.Unlock()
 		return run{end: limit}, nil
 	}
-	id, lastID, end := l.extents[max(i-1, 0)].segment, uint64(math.MaxUint64), limit
+	id := l.extents[max(i-1, 0)].segment
+	lastID := uint64(math.MaxUint64)
+	end := limit
 	if i < len(l.extents) {
-		lastID, end = l.extents[i].segment, l.extents[i].base
+		lastID = l.extents[i].segment
+		end = l.extents[i].base
 	}
 	l.mu.Unlock()
 	for seg := l.store.segments.from(l.lane.index, id); seg != nil && seg.sealed.Load() && seg.id <= lastID; seg = l.store.segments.from(l.lane.index, seg.id+1) {
@@ -243,7 +246,8 @@ const (
 
 // readRun reads the batches of a run, coalescing neighboring batches into a single read.
 func (l *Log) readRun(r run, offset int64, b bounds, buf []byte, maxSize int) ([]byte, error) {
-	start, prevEnd := len(buf), int64(-1)
+	start := len(buf)
+	prevEnd := int64(-1)
 	err := l.store.files.with(slotFile(r.seg.slot), func(f vfs.File) error {
 		var y retry.Yielder
 		for i := 0; i < len(r.refs); {
@@ -279,13 +283,15 @@ func (l *Log) readRun(r run, offset int64, b bounds, buf []byte, maxSize int) ([
 // stops, and the next read returns the error. more is false if it stopped at such a gap or at the limit.
 func (l *Log) readSpan(f vfs.File, r run, i, n int, offset int64, b bounds, prevEnd *int64, buf []byte) (out []byte, more bool, err error) {
 	first, last := r.refs[i], r.refs[i+n-1]
-	start, size := len(buf), int(last.Pos+last.Len-first.Pos)
+	start := len(buf)
+	size := int(last.Pos + last.Len - first.Pos)
 	buf = slices.Grow(buf, size)[:start+size]
 	span := buf[start:]
 	if err := l.store.pacer.readAt(f, span, int64(first.Pos), b.paced); err != nil {
 		return buf[:start], false, l.corruptError(first.Offset, r.lastOffset(i), r.seg, int64(first.Pos), err)
 	}
-	end, identity := start, segment.NewIdentity(l.store.id, r.seg.id)
+	end := start
+	identity := segment.NewIdentity(l.store.id, r.seg.id)
 	for k := i; k < i+n; k++ {
 		ref := r.refs[k]
 		if *prevEnd >= 0 && ref.Offset > *prevEnd {
@@ -311,7 +317,9 @@ func (l *Log) readSpan(f vfs.File, r run, i, n int, offset int64, b bounds, prev
 // span returns how many batches, starting at index i, to fetch in one read. They must be close together and
 // total at most size bytes.
 func (r run) span(i, size int) int {
-	n, used, slack := 0, 0, 0
+	n := 0
+	used := 0
+	slack := 0
 	for k := i; k < len(r.refs); k++ {
 		if k > i {
 			slack += int(r.refs[k].Pos) - int(r.refs[k-1].Pos+r.refs[k-1].Len)

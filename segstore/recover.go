@@ -17,7 +17,8 @@ import (
 // segments have no acknowledged commits, so their slots become spare.
 func (l *lane) replayLast(segs []slotInfo) (r *replay, err error) {
 	l.seq = 1
-	from, last := 0, -1
+	from := 0
+	last := -1
 	for i := len(segs) - 1; i >= 0; i-- {
 		p, used, err := l.peek(segs[i])
 		if err != nil {
@@ -27,7 +28,8 @@ func (l *lane) replayLast(segs []slotInfo) (r *replay, err error) {
 			l.store.recycle(segs[i])
 			continue
 		}
-		last, from = max(last, i), i
+		last = max(last, i)
+		from = i
 		if p != nil {
 			l.parts = slices.Insert(l.parts, 0, *p)
 		}
@@ -48,7 +50,8 @@ func (l *lane) replayLast(segs []slotInfo) (r *replay, err error) {
 			snapshot = r.snapshot
 		}
 	}
-	r.snapshot, r.live = snapshot, map[uint64]bool{}
+	r.snapshot = snapshot
+	r.live = map[uint64]bool{}
 	for _, seg := range snapshot.Live {
 		r.live[seg.ID] = true
 	}
@@ -178,10 +181,13 @@ func (l *lane) adopt(segs []slotInfo, last *replay, expired func(uint64) bool) e
 		return nil
 	}
 	l.apply(seg.id, summarize(last.index))
-	seg.lastSeq, seg.age = l.seq-1, last.age
-	l.active, l.activeIndex = seg, last.index
+	seg.lastSeq = l.seq - 1
+	seg.age = last.age
+	l.active = seg
+	l.activeIndex = last.index
 	_, l.batches = last.index.Counts()
-	l.pos, l.slot = last.end, seg.slot
+	l.pos = last.end
+	l.slot = seg.slot
 	l.minClass = forLocal // the segment may be part of the local reserve
 	var err error
 	if l.file, err = l.store.fs.Open(l.store.pool.path(seg.slot)); err != nil {
@@ -238,7 +244,8 @@ func (l *lane) rebuildFooter(f slotInfo, seg *segmentInfo, nextFirst uint64) (se
 		l.store.reportDamage(l, &segment.Damage{SegmentID: f.id, From: int64(t.Used), To: f.size, FirstSeq: t.LastSeq + 1, LastSeq: nextFirst - 1,
 			Cause: errors.New("commits preceding the next segment can't be read")})
 	}
-	seg.lastSeq, seg.age = t.LastSeq, t.AgeMillis
+	seg.lastSeq = t.LastSeq
+	seg.age = t.AgeMillis
 	file, err := l.store.fs.Open(l.store.pool.path(f.slot))
 	if err != nil {
 		return nil, err
@@ -343,16 +350,20 @@ func readHeader(f vfs.File) (segment.Header, error) {
 func (s *Store) setLogBounds() {
 	for _, g := range s.refs {
 		if g.removed.Load() { // its records are gone
-			g.start, g.hw = g.end, g.end
+			g.start = g.end
+			g.hw = g.end
 		}
 	}
 	damaged := s.damagedSegments()
 	for _, g := range s.logs {
 		stored := parseLogStart(s.state.Get(startKey(g.Partition())))
 		if stored.resets >= g.resets {
-			g.start, g.knownEnd = max(g.start, stored.offset), max(g.knownEnd, stored.offset)
+			g.start = max(g.start, stored.offset)
+			g.knownEnd = max(g.knownEnd, stored.offset)
 		}
-		g.dropped, g.truncated, g.droppedAt = stored.dropped, stored.truncated, stored.droppedAt
+		g.dropped = stored.dropped
+		g.truncated = stored.truncated
+		g.droppedAt = stored.droppedAt
 		if first, lost := g.firstHeld(damaged); !lost && g.packs.reliedOn <= g.start {
 			g.start = max(g.start, first)
 		}
@@ -360,7 +371,9 @@ func (s *Store) setLogBounds() {
 		if g.start == stored.offset {
 			g.deletedAge = stored.deletedAge
 		}
-		g.hw, g.next, g.released = g.end, g.end, g.start
+		g.hw = g.end
+		g.next = g.end
+		g.released = g.start
 		g.epochs.truncate(g.end)
 		g.epochs.advance(g.start)
 		g.lastEpoch = g.epochs.last()
@@ -379,9 +392,11 @@ func (s *Store) setLogBounds() {
 // either expired or been lost by the disk. lost reports whether the latter is possible, that is, whether a
 // segment that old is damaged.
 func (l *Log) firstHeld(damaged map[uint64]bool) (first int64, lost bool) {
-	first, segment := l.end, uint64(math.MaxUint64)
+	first = l.end
+	segment := uint64(math.MaxUint64)
 	if len(l.extents) > 0 {
-		first, segment = l.extents[0].base, l.extents[0].segment
+		first = l.extents[0].base
+		segment = l.extents[0].segment
 	}
 	for _, p := range l.packs.live {
 		if p.next > max(p.First, l.start) && !p.IsPatch {
@@ -396,9 +411,11 @@ func (l *Log) firstHeld(damaged map[uint64]bool) (first int64, lost bool) {
 
 // scanIndex builds the index of a segment from its commits.
 func (s *Store) scanIndex(slot uint32, lane uint8, seqEnd uint64, damaged func(*segment.Damage)) (segment.Index, segment.Trailer, error) {
-	x, t := segment.Index{}, segment.Trailer{Lane: lane}
+	x := segment.Index{}
+	t := segment.Trailer{Lane: lane}
 	h, end, err := s.scan(slot, seqEnd, func(c segment.Commit) error {
-		t.LastSeq, t.AgeMillis = c.Seq, c.AgeMillis
+		t.LastSeq = c.Seq
+		t.AgeMillis = c.AgeMillis
 		for _, fr := range c.Frames {
 			switch fr.Type {
 			case segment.FrameBatch, segment.FrameTruncate, segment.FrameReset:
@@ -412,7 +429,10 @@ func (s *Store) scanIndex(slot uint32, lane uint8, seqEnd uint64, damaged func(*
 	if err != nil {
 		return nil, t, err
 	}
-	t.SegmentID, t.FirstSeq, t.LastSeq, t.Used = h.ID, h.FirstSeq, max(t.LastSeq, h.FirstSeq-1), uint32(end)
+	t.SegmentID = h.ID
+	t.FirstSeq = h.FirstSeq
+	t.LastSeq = max(t.LastSeq, h.FirstSeq-1)
+	t.Used = uint32(end)
 	return x, t, nil
 }
 

@@ -123,7 +123,8 @@ func (r *repacker) lastFailure() string {
 }
 
 func (r *repacker) backOff(now, delay time.Duration) {
-	r.retryAt, r.urgentRetryAt = now+delay, now+retentionInterval
+	r.retryAt = now + delay
+	r.urgentRetryAt = now + retentionInterval
 }
 
 // repackState is the repacker's state for one sealed segment. It is guarded by the repacker's lock.
@@ -189,7 +190,8 @@ func (r *repacker) repackForSpace() bool {
 func (r *repacker) repackReserve() bool {
 	r.acquire()
 	defer r.release()
-	ctx, before := context.Background(), r.progress.Load()
+	ctx := context.Background()
+	before := r.progress.Load()
 	_, space := r.pool.packSpace()
 	for lane := range uint8(len(metadata.Lanes)) {
 		for seg := r.journal.repackableFrom(lane, 0, true); seg != nil; seg = r.journal.repackableFrom(lane, seg.id+1, true) {
@@ -260,7 +262,8 @@ func (r *repacker) recordResult(ctx context.Context, err error) {
 // segment ID from.
 func (r *repacker) nextPass(ctx context.Context, lane uint8, from uint64, isUrgent bool) []segmentPlan {
 	var pass []segmentPlan
-	logs, bytes := map[*Log]bool{}, int64(0)
+	logs := map[*Log]bool{}
+	bytes := int64(0)
 	space, _ := r.pool.packSpace()
 	fillsFiles := func() bool { return float64(len(logs)) <= filesPerSegment*float64(len(pass)) }
 	// isDue reports whether a pass that cannot currently grow any further should run.
@@ -291,11 +294,13 @@ func (r *repacker) nextPass(ctx context.Context, lane uint8, from uint64, isUrge
 			if due() {
 				return pass
 			}
-			pass, bytes = nil, 0
+			pass = nil
+			bytes = 0
 			clear(logs)
 			continue
 		}
-		pass, bytes = append(pass, plan), bytes+more
+		pass = append(pass, plan)
+		bytes = bytes + more
 		for _, part := range plan.parts {
 			logs[part.log] = true
 		}
@@ -312,7 +317,8 @@ func (r *repacker) nextPass(ctx context.Context, lane uint8, from uint64, isUrge
 // planSegment decides which parts of a segment to repack. ok is false if repacking is not worthwhile or has
 // already been done.
 func (r *repacker) planSegment(ctx context.Context, seg *segmentInfo, isUrgent bool) (plan segmentPlan, ok bool) {
-	state, now := &seg.repack, r.clock.Mono()
+	state := &seg.repack
+	now := r.clock.Mono()
 	isWasteful := seg.isWasteful.Load()
 	isPressing := isUrgent || isWasteful != state.wasWasteful
 	if now < state.skipUntil && (!isPressing || state.readRetry > 0) {
@@ -326,7 +332,8 @@ func (r *repacker) planSegment(ctx context.Context, seg *segmentInfo, isUrgent b
 		plan = segmentPlan{seg: seg}
 		for _, part := range parts {
 			if part.log.needs(part.next, may) {
-				plan.parts, plan.bytes = append(plan.parts, part), plan.bytes+part.packedBytes
+				plan.parts = append(plan.parts, part)
+				plan.bytes = plan.bytes + part.packedBytes
 			}
 		}
 		return len(plan.parts) > 0 && float64(plan.bytes) <= fraction*float64(seg.size)
@@ -338,7 +345,8 @@ func (r *repacker) planSegment(ctx context.Context, seg *segmentInfo, isUrgent b
 	case planFor(mayDrop, sparseFraction):
 	case isUrgent && planFor(mayDrop, urgentFraction):
 	default:
-		state.skipUntil, state.readRetry = now+replanDelay, 0
+		state.skipUntil = now + replanDelay
+		state.readRetry = 0
 		state.wasWasteful = isWasteful
 		return segmentPlan{}, false
 	}
@@ -388,7 +396,8 @@ func (r *repackState) estimate(parts []segmentPart, isUrgent bool) {
 		k := slices.IndexFunc(r.ratios, func(known logRatio) bool { return known.ref == sample.log.ref })
 		if k < 0 {
 			ratio := sample.log.sampleRatio(sample.offsets, sampleBytes, !isUrgent)
-			k, r.ratios = len(r.ratios), append(r.ratios, logRatio{sample.log.ref, float32(ratio)})
+			k = len(r.ratios)
+			r.ratios = append(r.ratios, logRatio{sample.log.ref, float32(ratio)})
 		}
 		parts[i].packedBytes = int64(float64(parts[i].bytes) * float64(r.ratios[k].ratio))
 	}
@@ -398,9 +407,11 @@ func (r *repackState) estimate(parts []segmentPart, isUrgent bool) {
 // packed size to the size of their frames in the journal. It returns 1 if none can be read.
 func (l *Log) sampleRatio(r offsets, size int, paced bool) float64 {
 	b := l.synced()
-	b.limit, b.paced = min(b.limit, r.next), paced
+	b.limit = min(b.limit, r.next)
+	b.paced = paced
 	var raw []byte
-	batches, at := 0, max(r.first, b.start)
+	batches := 0
+	at := max(r.first, b.start)
 	for at < b.limit && len(raw) < size/2 {
 		before := len(raw)
 		raw, _ = l.read(at, b, raw, size-before) // readers that need these records will report the error
@@ -408,7 +419,8 @@ func (l *Log) sampleRatio(r offsets, size int, paced bool) float64 {
 			break
 		}
 		for h := range batchesOf(raw[before:]) {
-			batches, at = batches+1, h.NextOffset()
+			batches = batches + 1
+			at = h.NextOffset()
 		}
 	}
 	if batches == 0 {
@@ -444,12 +456,14 @@ func (r *repacker) isReadable(ctx context.Context, parts []segmentPart, isUrgent
 func (r *repacker) runPass(ctx context.Context, pass []segmentPlan, space int64, isUrgent bool) (err error) {
 	var logs []*Log
 	var unreadable error
-	ranges, sizes := map[*Log][]agedRange{}, map[*Log]int64{}
+	ranges := map[*Log][]agedRange{}
+	sizes := map[*Log]int64{}
 	for _, plan := range pass {
 		space -= plan.bytes
 		for _, part := range plan.parts {
 			if ranges[part.log] == nil {
-				logs, space = append(logs, part.log), space-segment.PageSize
+				logs = append(logs, part.log)
+				space = space - segment.PageSize
 			}
 			ranges[part.log] = append(ranges[part.log], agedRange{part.offsets, plan.seg.age})
 			sizes[part.log] += part.packedBytes
@@ -463,14 +477,16 @@ func (r *repacker) runPass(ctx context.Context, pass []segmentPlan, space int64,
 				n++
 			}
 			run := append(r.smallPacksBefore(g, rest[0].first, sizes[g], &space), rest[:n]...)
-			err, rest = w.write(offsets{run[0].first, rest[n-1].next}, w.logSource(run)), rest[n:]
+			err = w.write(offsets{run[0].first, rest[n-1].next}, w.logSource(run))
+			rest = rest[n:]
 		}
 		if errors.Is(err, errLogChanged) || errors.Is(err, ErrOffsetOutOfRange) { // the records were truncated or expired in the meantime
 			err = nil
 		}
 		if failure, ok := errors.AsType[*sourceError](err); ok {
 			r.skipUnreadable(pass, g, failure)
-			unreadable, err = err, nil
+			unreadable = err
+			err = nil
 		}
 		if err != nil {
 			break

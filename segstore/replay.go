@@ -28,7 +28,8 @@ type replay struct {
 }
 
 func (r *replay) commit(c segment.Commit) error {
-	r.lastSeq, r.age = c.Seq, c.AgeMillis
+	r.lastSeq = c.Seq
+	r.age = c.AgeMillis
 	for _, f := range c.Frames {
 		if err := r.frame(f); err != nil {
 			return fmt.Errorf("commit %d, frame at %d: %w", c.Seq, f.Pos, err)
@@ -61,7 +62,9 @@ func (r *replay) frame(f segment.Frame) error {
 			g.epochs.truncate(end)
 			g.replayCut(f.Payload[8:], end)
 		case segment.FrameReset:
-			g.start, g.resets, g.epochs = end, binary.BigEndian.Uint64(f.Payload[8:]), nil
+			g.start = end
+			g.resets = binary.BigEndian.Uint64(f.Payload[8:])
+			g.epochs = nil
 			g.replayCut(f.Payload[16:], 0)
 		default:
 			h, _ := batch.ParseHeader(f.Payload)
@@ -116,7 +119,9 @@ func (r *replay) restore(snap *snapshot) error {
 			return fmt.Errorf("partition %d is in both lane %s and lane %s", p.Ref, g.lane.name(), r.lane.name())
 		}
 		g.name.Store(&metadata.PartitionID{Stream: p.Stream, Partition: p.Partition}) // in case the disk has lost its stream record
-		g.start, g.end, g.resets = p.Start, p.End, p.Resets
+		g.start = p.Start
+		g.end = p.End
+		g.resets = p.Resets
 		var err error
 		if g.epochs, err = decodeEpochs(p.Epochs); err != nil {
 			return err
@@ -168,7 +173,8 @@ func (s *Store) restoreStream(g *Log) error {
 	c, known := s.streams[id.Stream]
 	if !known {
 		c = metadata.DefaultStreamConfig(id.Stream)
-		c.Lane, c.Partitions = g.lane.name(), 0
+		c.Lane = g.lane.name()
+		c.Partitions = 0
 	}
 	c.Partitions = max(c.Partitions, id.Partition+1)
 	if err := c.Validate(); err != nil {

@@ -145,7 +145,10 @@ func (l *Log) reset(id uint64, offset int64) {
 	l.truncations++
 	l.lastEpoch = -1
 	l.extents = append(l.extents[:0], extent{segment: id, base: offset, isTruncation: true})
-	l.start, l.end, l.hw, l.released = offset, offset, offset, offset
+	l.start = offset
+	l.end = offset
+	l.hw = offset
+	l.released = offset
 	l.maxReleased = offset
 	l.deletedAge = 0
 	l.cutPacks(0)

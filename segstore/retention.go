@@ -142,7 +142,8 @@ func (s *Store) freeFirst(l *lane, may dropRule) bool {
 		}
 		older := owner == nil || p.NewestAge < oldest.NewestAge
 		if older && !g.needs(p.offsets.next, may) {
-			oldest, owner = p, g
+			oldest = p
+			owner = g
 		}
 	}
 	for seg := s.segments.from(l.index, 0); seg != nil && seg.sealed.Load(); seg = s.segments.from(l.index, seg.id+1) {
@@ -174,13 +175,15 @@ func (l *Log) firstPack() (packView, bool) {
 func (s *Store) retain() {
 	s.reclaimMu.Lock()
 	defer s.reclaimMu.Unlock()
-	now, mono := s.clock.age(), s.clock.Mono()
+	now := s.clock.age()
+	mono := s.clock.Mono()
 	if s.pool.isOverdrawn() { // no space to wait for settleTime
 		mono += settleTime
 	}
 	s.freeReplacedPacks(mono)
 	for _, l := range s.lanes {
-		blocks, isOldest := s.expiringBlocks(l, now), true
+		blocks := s.expiringBlocks(l, now)
+		isOldest := true
 		for seg := s.segments.from(l.index, 0); seg != nil && seg.sealed.Load(); seg = s.segments.from(l.index, seg.id+1) {
 			if seg.hasNewlyExpired {
 				s.reviewExpired(seg)
@@ -282,7 +285,8 @@ func (e *blockExpiry) expireUpTo(age int64) {
 				i = k
 			}
 		}
-		g, block := e.logs[i].log, e.logs[i].blocks[0]
+		g := e.logs[i].log
+		block := e.logs[i].blocks[0]
 		if block.age > age {
 			return
 		}
@@ -386,9 +390,11 @@ func (s *Store) free(seg *segmentInfo, may dropRule) bool {
 	if before := s.segments.before(seg); before != nil {
 		s.syncFooter(before)
 	}
-	nextID, repacked := s.segments.from(seg.lane, seg.id+1).id, false // the segment with the last snapshot is never freed
+	nextID := s.segments.from(seg.lane, seg.id+1).id // the segment with the last snapshot is never freed
+	repacked := false
 	for ref, e := range x {
-		g, disp := s.logByRef(ref), disps[ref]
+		g := s.logByRef(ref)
+		disp := disps[ref]
 		if !slices.Contains(seg.packedLogs, ref) {
 			g.mu.Lock()
 			g.bytes -= e.Bytes
@@ -541,7 +547,8 @@ func (s *Store) freeReplacedPacks(until time.Duration) (freed bool) {
 			g.mu.Lock()
 			for _, p := range g.packs.retired {
 				if p.keepUntil > 0 && p.keepUntil <= until {
-					p.keepUntil, freed = 0, true
+					p.keepUntil = 0
+					freed = true
 					g.freePack(p)
 				}
 			}
@@ -583,7 +590,8 @@ func (s *Store) livePartsLocked(seg *segmentInfo) (parts []segmentPart) {
 	}
 	expired := tooOld(s.clock.age() - seg.age) // by time only: an oversized stream loses its oldest records first, and those may be in packs
 	for _, ref := range slices.Sorted(maps.Keys(x)) {
-		g, e := s.logByRef(ref), x[ref]
+		g := s.logByRef(ref)
+		e := x[ref]
 		if g == nil || g.Partition().Stream == "" || g.removed.Load() {
 			continue
 		}
@@ -607,7 +615,8 @@ func (s *Store) markPacked(seg *segmentInfo, fresh bool) {
 		case !g.isPacked(part.offsets):
 			allPacked = false
 		case !slices.Contains(seg.packedLogs, g.ref):
-			fresh, seg.packedLogs = true, append(seg.packedLogs, g.ref)
+			fresh = true
+			seg.packedLogs = append(seg.packedLogs, g.ref)
 			g.mu.Lock()
 			g.bytes -= part.bytes // they now count toward its packs
 			g.mu.Unlock()

@@ -31,7 +31,8 @@ func (l *lane) roll(d spaceClass) error {
 		return err
 	}
 	l.seal()
-	l.file, l.slot = file, slot
+	l.file = file
+	l.slot = slot
 	l.header = segment.Header{Store: l.store.id, ID: l.store.segments.begin(slot), FirstSeq: l.seq, SizeBytes: uint32(size), Lane: l.index}
 	l.pos = 0
 	l.enc.Reset(l.header, 0)
@@ -101,7 +102,8 @@ func (l *lane) seal() {
 		return
 	}
 	l.activeMu.Lock()
-	seg, index := l.active, l.activeIndex
+	seg := l.active
+	index := l.activeIndex
 	l.activeMu.Unlock()
 	l.store.cacheIndex(seg.id, index)
 	l.store.pool.largeCommits.Store(uint64(l.pos) >= (l.seq-l.header.FirstSeq)*largeCommitBytes)

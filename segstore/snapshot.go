@@ -243,11 +243,13 @@ func (l *lane) nextPart() string {
 // completeFrom returns the index from which parts, sorted oldest first, cover every key. ok is false if even
 // all of them together do not.
 func completeFrom(parts []snapshotPart) (from int, ok bool) {
-	wrapped, need := false, ""
+	wrapped := false
+	need := ""
 	for i := len(parts) - 1; i >= 0; i-- {
 		p := parts[i]
 		if i == len(parts)-1 || p.to != parts[i+1].from { // the last part, or one followed by a gap
-			wrapped, need = false, p.to
+			wrapped = false
+			need = p.to
 		}
 		if wrapped && p.from <= need {
 			return i, true

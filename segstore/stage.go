@@ -117,7 +117,8 @@ func (l *lane) stageCut(e *Entry) error {
 	if err := l.reserve(segment.FrameHeaderLen+24, forState); err != nil { // must precede the checks, since it may free records above Offset
 		return err
 	}
-	at, kind := e.Offset, segment.FrameTruncate
+	at := e.Offset
+	kind := segment.FrameTruncate
 	var err error
 	switch {
 	case !g.isValidCut(e):
@@ -140,7 +141,8 @@ func (l *lane) stageCut(e *Entry) error {
 		buf = binary.BigEndian.AppendUint64(buf, g.resets+1)
 	}
 	pos, _ := l.enc.End(binary.BigEndian.AppendUint64(buf, g.Truncations()+1))
-	g.next, g.open = at, openTruncation
+	g.next = at
+	g.open = openTruncation
 	l.staged = append(l.staged, stagedEntry{entry: e, next: at, pos: pos})
 	return nil
 }
@@ -212,9 +214,11 @@ const listDivisor = 8
 // remaining returns how many more bytes the open commit can hold, allowing for the footer that the segment would
 // need with one more batch. l.writeMu must be held.
 func (l *lane) remaining() int {
-	partitions, batches := len(l.staged)+1, len(l.staged)+1
+	partitions := len(l.staged) + 1
+	batches := len(l.staged) + 1
 	if l.pos > 0 {
-		partitions, batches = partitions+len(l.activeIndex), batches+l.batches
+		partitions = partitions + len(l.activeIndex)
+		batches = batches + l.batches
 	}
 	footer := segment.MaxFooter(partitions, batches)
 	return int(int64(l.header.SizeBytes)-footer-l.pos) - l.enc.Len()

@@ -82,7 +82,8 @@ func (s *Store) Stats() Stats {
 		UsedBytes: total - spareBytes, TotalBytes: total, MaxBytes: s.pool.maxBytes, Segments: s.segments.count(), Full: s.IsFull(),
 	}
 	st.PackedFiles, st.PackedBytes = s.pool.packUsage()
-	st.RepackWritten, st.RepackedSegments = s.stats.repackWritten.Load(), s.stats.repacked.Load()
+	st.RepackWritten = s.stats.repackWritten.Load()
+	st.RepackedSegments = s.stats.repacked.Load()
 	st.RepackError = s.repacker.lastFailure()
 	const maxListed = 8
 	unreadable := s.Unreadable()
@@ -92,7 +93,8 @@ func (s *Store) Stats() Stats {
 	st.Patches, st.PatchedRecords, st.PatchedBytes = s.patchUsage()
 	for _, l := range s.lanes {
 		if l.failed.Load() {
-			st.Failed, st.FailureReason = true, *l.failureReason.Load()
+			st.Failed = true
+			st.FailureReason = *l.failureReason.Load()
 		}
 		st.FlushSeconds = max(st.FlushSeconds, l.flushes.Damped().Seconds())
 	}

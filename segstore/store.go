@@ -325,7 +325,8 @@ func (s *Store) isClosing() bool { return s.closing.Load() }
 func (s *Store) stateLane() *lane {
 	best := s.lanes[defaultStateLane]
 	for _, l := range s.lanes {
-		works, used := !l.failed.Load(), l.firstNeeded.Load() > 0
+		works := !l.failed.Load()
+		used := l.firstNeeded.Load() > 0
 		if !works || !used {
 			continue
 		}

@@ -21,7 +21,8 @@ const maxClockError = 10 * time.Minute
 // read some of them and call OffsetForTime again.
 func (l *Log) OffsetForTime(from, time int64) int64 {
 	l.mu.Lock()
-	extents, found := slices.Clone(l.extents), l.hw
+	extents := slices.Clone(l.extents)
+	found := l.hw
 	l.mu.Unlock()
 	for i, x := range extents {
 		next := extent{segment: math.MaxUint64, base: found}

@@ -65,7 +65,8 @@ func (l *lane) setUnclean() {
 func (s *Store) checkManifest() {
 	w := s.manifest
 	if b := s.state.Get(startsKey); len(b) == 8 && binary.BigEndian.Uint64(b) > w.Starts { // a later Open could not write the manifest because the disk was full
-		s.incarnation, w.Clean = binary.BigEndian.Uint64(b), false
+		s.incarnation = binary.BigEndian.Uint64(b)
+		w.Clean = false
 	}
 	s.opened.Clean = w.Clean
 	for i, l := range s.lanes {
@@ -93,7 +94,8 @@ func (s *Store) checkManifest() {
 		if !w.Clean && !lostTail {
 			continue
 		}
-		g.tailFirst, g.tailNext = g.end, x.End
+		g.tailFirst = g.end
+		g.tailNext = x.End
 		s.log.Error("the disk lost acknowledged records: the log does not end at its known end", incident.DiskDamage.Attr(), "partition", g.Partition(), "end", g.end, "knownEnd", x.End)
 		s.state.Put(g.uncleanKey(), []byte{1})
 	}

@@ -35,20 +35,23 @@ const (
 func (s *Store) Usage() Usage {
 	s.usageMu.Lock()
 	defer s.usageMu.Unlock()
-	u, samples := Usage{CapacityBytes: s.capacity()}, 0
+	u := Usage{CapacityBytes: s.capacity()}
+	samples := 0
 	for _, g := range s.Logs() {
 		c, _ := s.Stream(g.Partition().Stream)
 		if g.siteOnly.Load() || metadata.IsTable(c.Name) {
 			continue
 		}
 		packedBytes, journalBytes := g.backlogBytes()
-		appended, gr := g.get(&g.growth.appended), &g.growth
+		appended := g.get(&g.growth.appended)
+		gr := &g.growth
 		stale := appended-gr.sampled > min(gr.sampled, usageSampleInterval)
 		needsFirstSample := gr.ratio == 0 && journalBytes > 0
 		if (stale || needsFirstSample) && samples < maxUsageSamples {
 			end := g.EndOffset()
 			gr.ratio = g.sampleRatio(offsets{end - usageSampleRecords, end}, blockBytes(s.cfg.SegmentBytes), false)
-			gr.sampled, samples = appended, samples+1
+			gr.sampled = appended
+			samples = samples + 1
 		}
 		u.BacklogBytes += packedBytes + int64(gr.ratio*float64(journalBytes))
 		if gr.ratio > 0 && c.Drains() {

@@ -188,7 +188,8 @@ func (v *verifier) count(p *verifiedLog, raw []byte) {
 		v.report.Records += int64(h.Count)
 		v.report.Bytes += int64(len(one))
 		p.Records += int64(h.Count)
-		p.Next, raw = h.NextOffset(), rest
+		p.Next = h.NextOffset()
+		raw = rest
 	}
 }
 
@@ -217,7 +218,8 @@ func (v *verifier) finish(lost []logEnd) VerifyReport {
 		v.problems.add("%s: the disk has lost all of it", x.id())
 		v.report.Partitions[x.id().String()] = PartitionReport{Next: x.End, Missing: x.End}
 	}
-	v.report.Problems, v.report.Repaired = v.problems.lines(), v.repaired.lines()
+	v.report.Problems = v.problems.lines()
+	v.report.Repaired = v.repaired.lines()
 	return v.report
 }
 

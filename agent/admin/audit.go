@@ -25,7 +25,8 @@ func (s *Server) newRecord(clients audience, r *http.Request, action string) aud
 	record.From, _, _ = net.SplitHostPort(r.RemoteAddr)
 	switch p := requestPeer(r); clients {
 	case dataOwner:
-		record.Via, record.From = audit.ViaSocket, ""
+		record.Via = audit.ViaSocket
+		record.From = ""
 		if p.uid >= 0 {
 			record.Who = "unix user " + privdrop.Name(p.uid)
 		}

@@ -13,14 +13,16 @@ import (
 
 // ListDevices returns the devices that match q, including those that are known only from their problems.
 func ListDevices(all iter.Seq[status.Device], problems []problem.Problem, q api.DeviceQuery) *api.DeviceList {
-	list, rejected := &api.DeviceList{Time: time.Now().UTC(), Devices: []api.Device{}}, rejectedDevices(problems)
+	list := &api.DeviceList{Time: time.Now().UTC(), Devices: []api.Device{}}
+	rejected := rejectedDevices(problems)
 	q.Filter = strings.ToLower(q.Filter)
 	for d := range all {
 		one := api.Device{Device: d}
 		// A different address means that a second device is using the client id.
 		sameDevice := func(r *api.Device) bool { return !d.Connected || r.Address == "" || r.Address == d.Address }
 		if r := rejected[d.Client]; r != nil && sameDevice(r) {
-			one.Rejected, one.RejectedCount = r.Rejected, r.RejectedCount
+			one.Rejected = r.Rejected
+			one.RejectedCount = r.RejectedCount
 			delete(rejected, d.Client)
 		}
 		addDevice(list, &one, q)

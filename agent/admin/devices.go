@@ -17,7 +17,9 @@ import (
 // Every gateway lists all offline devices, so those are deduplicated.
 func mergeDevices(now time.Time, replies []api.Reply[*api.DeviceList]) *api.DeviceList {
 	type key struct{ client, user string } // client ids are scoped by user
-	all, offline, present := &api.DeviceList{Time: now, Devices: []api.Device{}}, map[key]api.Device{}, map[key]bool{}
+	all := &api.DeviceList{Time: now, Devices: []api.Device{}}
+	offline := map[key]api.Device{}
+	present := map[key]bool{}
 	for _, r := range replies {
 		if r.Err != nil || r.Response == nil {
 			all.Unreachable = append(all.Unreachable, r.Gateway)
@@ -29,7 +31,8 @@ func mergeDevices(now time.Time, replies []api.Reply[*api.DeviceList]) *api.Devi
 		for _, d := range r.Response.Devices {
 			correctSkew(&d, skew)
 			if k := (key{d.Client, d.User}); !d.IsOffline() {
-				d.Gateway, present[k] = r.Gateway, true
+				d.Gateway = r.Gateway
+				present[k] = true
 				all.Devices = append(all.Devices, d)
 			} else {
 				offline[k] = d.Merge(offline[k])
@@ -40,7 +43,8 @@ func mergeDevices(now time.Time, replies []api.Reply[*api.DeviceList]) *api.Devi
 	maps.DeleteFunc(offline, func(k key, _ api.Device) bool { return present[k] })
 	all.Devices = slices.AppendSeq(all.Devices, maps.Values(offline))
 	if len(all.Devices) < api.MaxDevices { // no list was truncated
-		all.Total, all.Offline = len(all.Devices), len(offline)
+		all.Total = len(all.Devices)
+		all.Offline = len(offline)
 	}
 	all.Sort()
 	return all

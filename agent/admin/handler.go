@@ -49,7 +49,8 @@ const profilePattern = "GET /debug/pprof/{profile...}"
 
 // handler returns the handler for a listener.
 func (s *Server) handler(clients audience) http.Handler {
-	routes, mux := s.routes(clients), http.NewServeMux()
+	routes := s.routes(clients)
+	mux := http.NewServeMux()
 	for pattern, h := range routes {
 		if isVersioned(pattern) {
 			h = requireKnownParameters(pattern, h)
@@ -173,7 +174,8 @@ func (s *Server) report(w http.ResponseWriter, r *http.Request) {
 
 func (s *Server) health(w http.ResponseWriter, r *http.Request) {
 	active := s.document(r).Health
-	code, healthy := http.StatusOK, api.Healthy(active)
+	code := http.StatusOK
+	healthy := api.Healthy(active)
 	if !healthy {
 		code = http.StatusServiceUnavailable
 	}
@@ -198,7 +200,8 @@ func (s *Server) tail(w http.ResponseWriter, r *http.Request) {
 			api.WriteError(w, r, fault.Forbidden.Errorf("the web UI does not serve internal streams; use `cistern tail`"))
 			return
 		}
-		q.Viewer, tails = v, s.viewerTails
+		q.Viewer = v
+		tails = s.viewerTails
 	}
 	select {
 	case tails <- struct{}{}:
@@ -211,7 +214,8 @@ func (s *Server) tail(w http.ResponseWriter, r *http.Request) {
 		s.Audit.Flush(r.Context())
 	}
 	w.Header().Set("Content-Type", "application/x-ndjson")
-	control, lines := http.NewResponseController(w), json.NewEncoder(w)
+	control := http.NewResponseController(w)
+	lines := json.NewEncoder(w)
 	_ = control.Flush() // so that the client gets the header before the first record
 	err = s.Gatherer.Tail(r.Context(), q, func(rec *api.TailRecord) error {
 		if hidesDevices(r) {

@@ -33,7 +33,9 @@ func (s *Server) replay(w http.ResponseWriter, r *http.Request) {
 	}
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
-	control, lines, started := http.NewResponseController(w), json.NewEncoder(w), false
+	control := http.NewResponseController(w)
+	lines := json.NewEncoder(w)
+	started := false
 	write := func(line api.ReplayLine) {
 		started = true
 		_ = control.SetWriteDeadline(time.Now().Add(replayWriteTimeout))

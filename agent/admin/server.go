@@ -111,7 +111,8 @@ func NewServer(c *config.Config) (s *Server, err error) {
 // Listen opens the socket and the TCP address. Run closes them. If the TCP address is in use, the server runs
 // without it, and HTTPError returns the reason.
 func (s *Server) Listen() error {
-	s.tails, s.viewerTails = make(chan struct{}, maxTails), make(chan struct{}, maxTails)
+	s.tails = make(chan struct{}, maxTails)
+	s.viewerTails = make(chan struct{}, maxTails)
 	s.topicQueries = make(chan struct{}, maxTopicQueries)
 	s.forwards = make(chan struct{}, maxForwards)
 	if s.Socket != "" {
@@ -145,7 +146,8 @@ func (s *Server) Listen() error {
 	case tcp.Addr().(*net.TCPAddr).IP.IsLoopback():
 		clients = loopback
 	}
-	s.tcp, s.hasWebUI = tcp.Addr(), clients.hasWebUI()
+	s.tcp = tcp.Addr()
+	s.hasWebUI = clients.hasWebUI()
 	s.add(tcp, clients, maxConnections)
 	return nil
 }
@@ -192,7 +194,8 @@ func (s *Server) add(l net.Listener, clients audience, connections int) {
 	if clients.hasWebUI() {
 		srv.Handler = s.auditDenials(clients, srv.Handler)
 	}
-	s.listeners, s.servers = append(s.listeners, l), append(s.servers, srv)
+	s.listeners = append(s.listeners, l)
+	s.servers = append(s.servers, srv)
 }
 
 // Run serves until ctx is done, and then cancels all requests, including tails.

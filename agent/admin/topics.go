@@ -54,7 +54,8 @@ func (s *Server) topicQuery(clients audience, run func(context.Context, url.Valu
 }
 
 func parseTreeQuery(v url.Values) (q topics.TreeQuery, err error) {
-	q.Search, q.Expanded = v.Get("search"), map[string]bool{}
+	q.Search = v.Get("search")
+	q.Expanded = map[string]bool{}
 	for _, path := range v["expand"] {
 		q.Expanded[path] = true
 	}
@@ -72,7 +73,9 @@ func parseTreeQuery(v url.Values) (q topics.TreeQuery, err error) {
 // parseHistoryQuery parses a query for a topic's messages. since may be an age, because the browser's clock
 // can differ from the gateway's.
 func parseHistoryQuery(v url.Values, now time.Time) (q topics.HistoryQuery, err error) {
-	q.Topic, q.After, q.Before = v.Get("topic"), v.Get("after"), v.Get("before")
+	q.Topic = v.Get("topic")
+	q.After = v.Get("after")
+	q.Before = v.Get("before")
 	if !record.IsTopic(q.Topic) {
 		return q, fault.Invalid.Errorf("bad query: topic is %q; must be one MQTT topic, without wildcards", q.Topic)
 	}

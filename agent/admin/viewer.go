@@ -100,7 +100,8 @@ var (
 func (s *Server) identify(clients audience, h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r = withViewer(r)
-		v, ctx := viewerOf(r), r.Context()
+		v := viewerOf(r)
+		ctx := r.Context()
 		v.needsAll = s.Web.NeedsAllACLs
 		_, _, hasCredentials := r.BasicAuth()
 		switch {

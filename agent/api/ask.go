@@ -31,7 +31,8 @@ func Ask[T any](site Gateways, names []string, request func(*Client) (T, error))
 			if err == nil {
 				all[i].Response, err = request(c)
 			}
-			all[i].Gateway, all[i].Err = name, err
+			all[i].Gateway = name
+			all[i].Err = err
 		})
 	}
 	wg.Wait()

@@ -51,7 +51,8 @@ const (
 func AddRejection(all []Rejection, r Rejection) []Rejection {
 	if i := slices.IndexFunc(all, func(o Rejection) bool { return o.Reason == r.Reason }); i >= 0 {
 		if o := all[i]; o.Last.After(r.Last) {
-			r.Detail, r.Last = o.Detail, o.Last
+			r.Detail = o.Detail
+			r.Last = o.Last
 		}
 		r.Records += all[i].Records
 		all = slices.Delete(all, i, i+1)
@@ -65,7 +66,8 @@ func AddRejection(all []Rejection, r Rejection) []Rejection {
 		return all
 	}
 	rest := all[1]
-	rest.Reason, rest.Records = otherReasons, rest.Records+all[0].Records
+	rest.Reason = otherReasons
+	rest.Records = rest.Records + all[0].Records
 	return AddRejection(all[2:], rest)
 }
 

@@ -33,22 +33,31 @@ func (b Bound) max(o Bound) Bound {
 
 // Merge adds the counts of another gateway of the same site.
 func (d *Durability) Merge(o Durability) {
-	d.FewCopies, d.OneCopy = d.FewCopies+o.FewCopies, d.OneCopy+o.OneCopy
-	d.Lost, d.MaybeLost, d.Unavailable = max(d.Lost, o.Lost), d.MaybeLost.max(o.MaybeLost), d.Unavailable.max(o.Unavailable)
+	d.FewCopies = d.FewCopies + o.FewCopies
+	d.OneCopy = d.OneCopy + o.OneCopy
+	d.Lost = max(d.Lost, o.Lost)
+	d.MaybeLost = d.MaybeLost.max(o.MaybeLost)
+	d.Unavailable = d.Unavailable.max(o.Unavailable)
 	d.MaybeUnavailable = d.MaybeUnavailable || o.MaybeUnavailable
-	d.UnderReplicated, d.Counted = max(d.UnderReplicated, o.UnderReplicated), d.Counted+o.Counted
+	d.UnderReplicated = max(d.UnderReplicated, o.UnderReplicated)
+	d.Counted = d.Counted + o.Counted
 }
 
 // WithoutCounted returns a copy of d in which UnderReplicated includes only the partitions whose records no
 // gateway has counted.
 func (d Durability) WithoutCounted() Durability {
-	d.UnderReplicated, d.Counted = max(0, d.UnderReplicated-d.Counted), 0
+	d.UnderReplicated = max(0, d.UnderReplicated-d.Counted)
+	d.Counted = 0
 	return d
 }
 
 // Add adds the counts of another site. Both values must be results of WithoutCounted.
 func (d *Durability) Add(o Durability) {
-	lost, maybeLost, unavailable := d.Lost+o.Lost, d.MaybeLost.Records+o.MaybeLost.Records, d.Unavailable.Records+o.Unavailable.Records
+	lost := d.Lost + o.Lost
+	maybeLost := d.MaybeLost.Records + o.MaybeLost.Records
+	unavailable := d.Unavailable.Records + o.Unavailable.Records
 	d.Merge(o)
-	d.Lost, d.MaybeLost.Records, d.Unavailable.Records = lost, maybeLost, unavailable
+	d.Lost = lost
+	d.MaybeLost.Records = maybeLost
+	d.Unavailable.Records = unavailable
 }

@@ -14,7 +14,8 @@ func (d *Document) Complete() {
 		if d.IsHalted(p) || p.Behind != nil {
 			rate = 0
 		}
-		p.StateText, p.SecondsLeft = partitionState(d, s, p), TimeLeft(p.Backlog.Records, rate)
+		p.StateText = partitionState(d, s, p)
+		p.SecondsLeft = TimeLeft(p.Backlog.Records, rate)
 	}
 }
 

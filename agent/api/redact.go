@@ -25,9 +25,18 @@ func (d *Document) WithoutDevices() *Document {
 		}
 	}
 	d.Health = redactWarnings(d.Health, d.Uplink.Kind)
-	d.MQTT.Problems, d.LastReports, d.Violations = nil, nil, nil
-	d.Site = edited(d.Site, func(s *Site) { s.UsersUnsigned, s.UsersIgnored = nil, nil })
-	d.Downlink = edited(d.Downlink, func(l *status.Downlink) { l.LastRejection, l.LastFailure, l.LastHeldBack = nil, nil, nil })
+	d.MQTT.Problems = nil
+	d.LastReports = nil
+	d.Violations = nil
+	d.Site = edited(d.Site, func(s *Site) {
+		s.UsersUnsigned = nil
+		s.UsersIgnored = nil
+	})
+	d.Downlink = edited(d.Downlink, func(l *status.Downlink) {
+		l.LastRejection = nil
+		l.LastFailure = nil
+		l.LastHeldBack = nil
+	})
 	d.DLQ = edited(d.DLQ, func(q *DLQ) {
 		redact(&q.Key, &q.Reason)
 		q.Reasons = allEdited(q.Reasons, func(r *Rejection) { redact(&r.Detail) })
@@ -62,7 +71,8 @@ func (r *Report) WithoutDevices() *Report {
 
 func redactWarnings(all []ActiveWarning, upstream string) []ActiveWarning {
 	return allEdited(all, func(w *ActiveWarning) {
-		w.Device, w.User = "", ""
+		w.Device = ""
+		w.User = ""
 		def := w.Code.Definition()
 		quotesTopics := namesTopics(upstream) && def.Area == AreaUplink
 		if quotesTopics || def.Private || def.Code == "" {

@@ -60,7 +60,8 @@ type Endpoint[Request, Response any] struct{ route *Route }
 
 // endpoint declares an Endpoint.
 func endpoint[Request, Response any](r Route) Endpoint[Request, Response] {
-	r.Request, r.Response = reflect.TypeFor[Request](), reflect.TypeFor[Response]()
+	r.Request = reflect.TypeFor[Request]()
+	r.Response = reflect.TypeFor[Response]()
 	return Endpoint[Request, Response]{declare(r)}
 }
 
@@ -100,7 +101,8 @@ type Query[Response any] struct{ endpoint Endpoint[struct{}, Response] }
 
 // query declares a Query.
 func query[Response any](r Route) Query[Response] {
-	r.ReadOnly, r.Unaudited = true, true
+	r.ReadOnly = true
+	r.Unaudited = true
 	return Query[Response]{endpoint[struct{}, Response](r)}
 }
 

@@ -50,7 +50,8 @@ type TailHeader struct {
 
 // SetValue sets Value or ValueBase64 to b.
 func (r *TailRecord) SetValue(b []byte) {
-	r.Value, r.ValueBase64 = nil, nil
+	r.Value = nil
+	r.ValueBase64 = nil
 	switch {
 	case b == nil:
 	case utf8.Valid(b):

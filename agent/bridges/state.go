@@ -55,10 +55,12 @@ func (b *bridge) standBy(ctx context.Context) error {
 	var downSince, tookOver time.Time
 	for retry.Sleep(ctx, retry.UntilNext(time.Second)) == nil {
 		if b.isConnected() {
-			downSince, tookOver = time.Now(), time.Time{}
+			downSince = time.Now()
+			tookOver = time.Time{}
 		}
 		if now := b.cfg.Site.GatewayOf(b.Name); now != gateway {
-			gateway, downSince = now, time.Now()
+			gateway = now
+			downSince = time.Now()
 		}
 		if !b.isElsewhere() || time.Since(downSince) < takeoverAfter || time.Since(tookOver) < takeoverPause {
 			continue

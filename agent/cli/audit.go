@@ -38,7 +38,8 @@ func newAudit() *cobra.Command {
 		Long:  auditHelp,
 		Args:  arguments(0, 0, "no arguments"),
 	}, func(c *cobra.Command, client *api.Client, _ []string) error {
-		out, lastOf := c.OutOrStdout(), map[string]string{} // the last ID of each gateway: a crash may repeat its last record
+		out := c.OutOrStdout()
+		lastOf := map[string]string{} // the last ID of each gateway: a crash may repeat its last record
 		err := client.Tail(c.Context(), q, func(tailed *api.TailRecord) error {
 			var r audit.Record
 			if tailed.Value == nil || json.Unmarshal([]byte(*tailed.Value), &r) != nil {

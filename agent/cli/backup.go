@@ -115,7 +115,8 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 	if err != nil {
 		return flags.remote.explainUsers(err)
 	}
-	change.File, change.Text = path+":"+backup.ConfigFile, want.Config.Text
+	change.File = path + ":" + backup.ConfigFile
+	change.Text = want.Config.Text
 	change.Replaces = true
 	if err := change.Draft.Restore(change.Layers, &current.Config, &want.Config, change.File); err != nil {
 		return unchanged(err)
@@ -123,7 +124,8 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 	if err := previewChange(c, change); err != nil {
 		return err
 	}
-	out, hashes := c.OutOrStdout(), useradmin.Diff(users.Parse("", current.Users), wantUsers)
+	out := c.OutOrStdout()
+	hashes := useradmin.Diff(users.Parse("", current.Users), wantUsers)
 	if change.Next == nil && len(hashes) == 0 {
 		return writeLine(out, "nothing to change: the site already has this config and these users")
 	}

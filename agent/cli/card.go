@@ -134,7 +134,8 @@ func addDir(content *card.Content, dir string) (version string, err error) {
 			if version != "" && version != p.Version {
 				return "", usageError("keep only one version there", "%s has the packages of versions %s and %s", dir, version, p.Version)
 			}
-			version, content.Packages[p.Architecture] = p.Version, path
+			version = p.Version
+			content.Packages[p.Architecture] = path
 		}
 	}
 	if version == "" {

@@ -27,7 +27,8 @@ func newConfigApply() *cobra.Command {
 	}
 	return configCommand{
 		change: func(_ *cobra.Command, change *configpush.Change, args []string) (err error) {
-			change.File, change.Replaces = args[0], true
+			change.File = args[0]
+			change.Replaces = true
 			if change.Text, err = read(change.File); err != nil {
 				return err
 			}

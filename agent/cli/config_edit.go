@@ -93,7 +93,9 @@ func confirmStale(c *cobra.Command, file string, change *configpush.Change) erro
 func editText(c *cobra.Command, path string) (string, error) {
 	editor := cmp.Or(os.Getenv("VISUAL"), os.Getenv("EDITOR"), "vi")
 	e := exec.CommandContext(c.Context(), "sh", "-c", editor+` "$0"`, path) // the variable may have arguments
-	e.Stdin, e.Stdout, e.Stderr = c.InOrStdin(), unwrap(c.OutOrStdout()), unwrap(c.ErrOrStderr())
+	e.Stdin = c.InOrStdin()
+	e.Stdout = unwrap(c.OutOrStdout())
+	e.Stderr = unwrap(c.ErrOrStderr())
 	if err := e.Run(); err != nil {
 		return "", fmt.Errorf("the editor %s failed, and nothing was changed: %w", editor, err)
 	}

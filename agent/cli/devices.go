@@ -77,7 +77,8 @@ func findDevices(ctx context.Context, client *api.Client, filter string) (*api.D
 		return list, err
 	}
 	others := slices.DeleteFunc(list.Devices, func(d api.Device) bool { return d.Client == id })
-	list.Time, list.Devices = details.Time, slices.Concat(details.Devices, others)
+	list.Time = details.Time
+	list.Devices = slices.Concat(details.Devices, others)
 	return list, nil
 }
 
@@ -93,9 +94,11 @@ func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
 	t.row(head...)
 	var notes human.Groups
 	for _, d := range list.Devices {
-		messages, rate := "-", "-"
+		messages := "-"
+		rate := "-"
 		if d.Connected {
-			messages, rate = human.Count(d.Messages), human.Count(int64(math.Round(d.Rate*60)))
+			messages = human.Count(d.Messages)
+			rate = human.Count(int64(math.Round(d.Rate * 60)))
 		}
 		seen := "-"
 		if !d.Seen.IsZero() {

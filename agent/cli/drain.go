@@ -255,7 +255,8 @@ func drainState(d *api.Document, p *partitionJSON) string {
 
 // drainBacklogLine returns the backlog of this gateway, the rate of its drain, and the time left.
 func drainBacklogLine(d *api.Document) string {
-	backlog, u := localBacklog(d).Shown(), &d.Uplink
+	backlog := localBacklog(d).Shown()
+	u := &d.Uplink
 	if lingering := localBacklog(d).Lingering; backlog.Records == 0 && lingering > 0 {
 		return "none; " + human.Plural(lingering, "record") + " on the way (linger)"
 	}

@@ -66,11 +66,13 @@ func checkFailed(failed []api.DrainedAt, command string) error {
 		return nil
 	}
 	var reasons human.Groups
-	code, result := fault.Unavailable, "not"
+	code := fault.Unavailable
+	result := "not"
 	for _, f := range failed {
 		reasons.Add(f.Partition, "sent by "+cmp.Or(f.Gateway, "no gateway now")+": "+f.Error)
 		if f.Code == fault.OutcomeUnknown {
-			code, result = f.Code, "perhaps not"
+			code = f.Code
+			result = "perhaps not"
 		}
 	}
 	var all []string

@@ -104,7 +104,8 @@ func (f *selectionFlags) parse(r *api.ReplayRequest, now time.Time) error {
 	if len(f.streams) > 1 || len(f.topics) > 1 {
 		return usageError("run the command once for each", "--stream and --topic can be given only once")
 	}
-	r.Stream, r.Topic = cmp.Or(f.streams...), cmp.Or(f.topics...)
+	r.Stream = cmp.Or(f.streams...)
+	r.Topic = cmp.Or(f.topics...)
 	if len(f.topics) > 0 && !packet.ValidFilter(r.Topic) {
 		return usageError("filters look like 'test/#' or 'plant/+/debug'", "--topic is %q, which is not an MQTT topic filter", r.Topic)
 	}
@@ -231,7 +232,8 @@ func (m *replayMeter) show(p *api.ReplayProgress, now time.Time) {
 		m.clear()
 		writeLine(m.out, "waiting: %s", human.Printable(p.WaitReason))
 	}
-	m.waitReason, m.isWaiting = p.WaitReason, p.WaitReason != ""
+	m.waitReason = p.WaitReason
+	m.isWaiting = p.WaitReason != ""
 	if p.Searching {
 		m.draw(fmt.Sprintf("searching: %s so far", human.Plural(p.Records, "record")), 0, now)
 		return

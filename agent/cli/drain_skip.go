@@ -69,7 +69,8 @@ func newDrainSkip() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		req.Stream, req.Partition = id.Stream, id.Partition
+		req.Stream = id.Stream
+		req.Partition = id.Partition
 		if req.To, err = parseSkipTo(to); err != nil {
 			return err
 		}
@@ -135,7 +136,8 @@ func skip(c *cobra.Command, client *api.Client, id metadata.PartitionID, req api
 
 // skipDeadLettered is skip for the dead-letter queue.
 func skipDeadLettered(c *cobra.Command, client *api.Client, req api.SkipRequest) error {
-	req.Stream, req.DryRun = metadata.DLQStream, true
+	req.Stream = metadata.DLQStream
+	req.DryRun = true
 	resp, err := api.SkipDrain.Send(c.Context(), client, req)
 	if err != nil {
 		return err
@@ -145,7 +147,8 @@ func skipDeadLettered(c *cobra.Command, client *api.Client, req api.SkipRequest)
 		if err := confirm(c, req.Stream); err != nil {
 			return err
 		}
-		req.To, req.DryRun = resp.Next, false // delete no more than was shown
+		req.To = resp.Next // delete no more than was shown
+		req.DryRun = false
 		if resp, err = api.SkipDrain.Send(c.Context(), client, req); err != nil {
 			return err
 		}

@@ -62,7 +62,8 @@ func newDump() *cobra.Command {
 		Long:  dumpHelp,
 		Args:  arguments(0, 1, "one FILE or DIR at most"),
 	}, func(c *cobra.Command, gateway *gatewayFlags, args []string) error {
-		d.out, d.colors = bufio.NewWriter(c.OutOrStdout()), newColors(c.OutOrStdout())
+		d.out = bufio.NewWriter(c.OutOrStdout())
+		d.colors = newColors(c.OutOrStdout())
 		if err := d.run(c, gateway, args); err != nil {
 			return err
 		}
@@ -274,9 +275,11 @@ func (d *dumper) listPacks(b *strings.Builder, n *segstore.Inspector) {
 	t := table{left: []int{1, 2}}
 	t.row("FILE", "PARTITION", "STATE", "OFFSETS", "UNPACKED", "SIZE")
 	for _, p := range found {
-		offsets, raw := "-", "-"
+		offsets := "-"
+		raw := "-"
 		if p.Blocks > 0 {
-			offsets, raw = fmt.Sprintf("%d to %d", p.First, p.Last), human.Bytes(p.RawBytes)
+			offsets = fmt.Sprintf("%d to %d", p.First, p.Last)
+			raw = human.Bytes(p.RawBytes)
 		}
 		t.row(p.File, orDash(partitionTitle(p.Partition)), p.State, offsets, raw, human.Bytes(p.Bytes))
 	}

@@ -139,7 +139,8 @@ func (f *fleetCommand) repeat(c *cobra.Command, r *fleet.Reader) error {
 	defer cancel()
 	follower.Go(func() { r.Follow(ctx) })
 
-	out, interval := c.OutOrStdout(), pipeInterval
+	out := c.OutOrStdout()
+	interval := pipeInterval
 	screen := onTerminal(out) && !f.json
 	if screen {
 		interval = watchInterval

@@ -66,7 +66,8 @@ type dataError struct{ error }
 // caller must not use that directory, except through an api.Client: see load.
 func (f *gatewayFlags) read() (config.Config, error) {
 	if _, err := os.Stat(config.MainFile); err == nil && f.config == "" && f.data == "" {
-		f.config, f.isConfigImplied = config.MainFile, true
+		f.config = config.MainFile
+		f.isConfigImplied = true
 		if err := checkNotPlanted(f.config); err != nil {
 			return config.Config{}, err
 		}
@@ -229,7 +230,9 @@ func (f *gatewayFlags) dialer() (*transport.Dialer, error) {
 func siteAddress(s string) (string, error) {
 	host, number, err := net.SplitHostPort(s)
 	if invalid, ok := errors.AsType[*net.AddrError](err); ok && (invalid.Err == "missing port in address" || invalid.Err == "too many colons in address") {
-		host, number, err = strings.Trim(s, "[]"), config.SitePort, nil // without a port, or a bare IPv6 address
+		host = strings.Trim(s, "[]")
+		number = config.SitePort // without a port, or a bare IPv6 address
+		err = nil
 	}
 	incomplete := host == "" || number == ""
 	if err != nil || incomplete || strings.ContainsAny(s, "/ ") {

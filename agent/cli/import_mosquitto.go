@@ -138,7 +138,8 @@ func checkImport(text string) error {
 
 // explainDifferences formats the differences for a terminal, and says how to accept them.
 func explainDifferences(e *mosquitto.DifferencesError) error {
-	text, hint := e.Summary()+":", "fix these lines, or accept each difference that you can live with:"
+	text := e.Summary() + ":"
+	hint := "fix these lines, or accept each difference that you can live with:"
 	var ids []string
 	for _, n := range e.Notes {
 		text += fmt.Sprintf("\n  %s: %s\n    %s", n.Position(), n.Directive, strings.Join(wrap(n.Explanation(), screenWidth-4), "\n    "))
@@ -215,7 +216,8 @@ func explainTakeover(err error) error {
 
 // showTakeover prints the remaining manual steps first, and the unneeded config lines last.
 func showTakeover(w io.Writer, r *service.Report, installed bool) error {
-	steps, unneeded := r.Steps, []string{}
+	steps := r.Steps
+	unneeded := []string{}
 	for _, n := range r.Notes {
 		if n.Kind == mosquitto.Accepted {
 			steps = append(steps, fmt.Sprintf("%s (%s): %s.", n.Directive, n.Position(), n.Reason))

@@ -132,7 +132,8 @@ func wrap(text string, width int) []string {
 	line := ""
 	for _, word := range unbreakable.FindAllString(text, -1) {
 		if line != "" && utf8.RuneCountInString(line)+1+utf8.RuneCountInString(word) > width {
-			lines, line = append(lines, line), ""
+			lines = append(lines, line)
+			line = ""
 		}
 		if line != "" {
 			line += " "

@@ -59,7 +59,8 @@ func (m *progressBar) showRecords(done, total int64, now time.Time) {
 		m.startTime = time.Time{} // the pause says nothing about the rate
 		text += ", waiting"
 	case m.startTime.IsZero() && done > 0:
-		m.startTime, m.startCount = now, done
+		m.startTime = now
+		m.startCount = done
 	case done > m.startCount && done < total:
 		left := float64(now.Sub(m.startTime)) * float64(total-done) / float64(done-m.startCount)
 		text += ", " + human.Age(time.Duration(left)) + " left"

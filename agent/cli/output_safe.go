@@ -46,7 +46,8 @@ func unwrap(w io.Writer) io.Writer {
 func (w *safeWriter) Write(b []byte) (int, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	rest, safe := append(w.pending, b...), make([]byte, 0, len(b))
+	rest := append(w.pending, b...)
+	safe := make([]byte, 0, len(b))
 	for len(rest) > 0 && utf8.FullRune(rest) {
 		r, size := utf8.DecodeRune(rest)
 		isText := r == '\n' || r == '\t' || !unicode.IsControl(r)
@@ -55,7 +56,8 @@ func (w *safeWriter) Write(b []byte) (int, error) {
 				break
 			}
 			if n := len(drawing.Find(rest)); n > 0 {
-				safe, rest = append(safe, rest[:n]...), rest[n:]
+				safe = append(safe, rest[:n]...)
+				rest = rest[n:]
 				continue
 			}
 		}

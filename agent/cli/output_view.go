@@ -211,10 +211,12 @@ func showSites(b *strings.Builder, sites []fleet.Site, now time.Time) {
 		if !s.OfflineSince.IsZero() {
 			state = "offline since " + timeOfDay(s.OfflineSince, now) + ". " + state
 		}
-		devices, backlog := human.Count(s.Devices), s.Backlog.Count()
+		devices := human.Count(s.Devices)
+		backlog := s.Backlog.Count()
 		if s.LastKnown.Gateways > 0 {
 			marked = true
-			devices, backlog = human.Count(s.Devices+s.LastKnown.Devices)+lastKnownMark, backlog+lastKnownMark
+			devices = human.Count(s.Devices+s.LastKnown.Devices) + lastKnownMark
+			backlog = backlog + lastKnownMark
 		}
 		t.row(clip(human.Printable(s.Name), maxSite), devices, backlog, s.Buffer.Text, completeTime(s.UpTo, now), human.Printable(state))
 	}

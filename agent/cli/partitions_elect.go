@@ -81,7 +81,8 @@ func electAll(c *cobra.Command, client *api.Client, req api.ElectRequest) error 
 // elect requests an election. Before an unclean one it shows the records that would be discarded and asks for
 // confirmation. If no record would be lost, it requests a clean election instead.
 func elect(c *cobra.Command, client *api.Client, id metadata.PartitionID, req api.ElectRequest) error {
-	req.Stream, req.Partition = id.Stream, id.Partition
+	req.Stream = id.Stream
+	req.Partition = id.Partition
 	if req.Unclean {
 		preview := req
 		preview.DryRun = true

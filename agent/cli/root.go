@@ -31,10 +31,12 @@ Exit status: 0 success; 1 failure; 2 wrong flags, arguments or config;
 // execute runs one command line and returns the exit code.
 func execute(ctx context.Context, args []string, s stdio) int {
 	defer privdrop.Restore()()
-	out, errOut := newSafeWriter(s.out), newSafeWriter(s.err)
+	out := newSafeWriter(s.out)
+	errOut := newSafeWriter(s.err)
 	defer out.flush()
 	defer errOut.flush()
-	s.out, s.err = out, errOut
+	s.out = out
+	s.err = errOut
 	root := newRoot()
 	root.SetArgs(args)
 	root.SetIn(s.in)

@@ -155,7 +155,9 @@ func openSender(cfg *config.Config) (*sender.Sender, error) {
 // readCommand completes and checks the command.
 func (s *sendCommand) readCommand(c *cobra.Command, topic, payload string) (err error) {
 	cmd := &s.command
-	cmd.ID, cmd.Topic, cmd.Payload = sender.NewID(), topic, []byte(payload)
+	cmd.ID = sender.NewID()
+	cmd.Topic = topic
+	cmd.Payload = []byte(payload)
 	switch {
 	case !record.IsTopic(topic) || topic[0] == '$':
 		return usageError("topics look like press-7/set, without + and #, and without $ in front", "%q is not a topic for a device", topic)

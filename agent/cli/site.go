@@ -148,7 +148,8 @@ func virtualIPLine(a *api.VirtualIP) string {
 
 // quorumLine returns the number of gateways that are alive, and the state of the quorum.
 func quorumLine(s *api.Site) string {
-	alive, voters := len(s.Alive()), s.ReachableVoters()
+	alive := len(s.Alive())
+	voters := s.ReachableVoters()
 	line := fmt.Sprintf("%d of %s alive", alive, human.Plural(len(s.Members), "gateway"))
 	switch {
 	case !s.Formed:

@@ -43,7 +43,8 @@ const promotionTimeout = 2 * time.Minute
 
 // promoteRunning promotes the standby whose status is d, and waits until it has restarted.
 func (r *removal) promoteRunning(c *cobra.Command, client *api.Client, d *api.Document) error {
-	primary, standby := d.Site.Primary(), d.Gateway.Name
+	primary := d.Site.Primary()
+	standby := d.Gateway.Name
 	if err := d.Site.CheckPromotion(primary); err != nil {
 		return withHint(err, "stop it, and run this command on the standby once `cistern site` there shows that it is down")
 	}

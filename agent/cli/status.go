@@ -341,7 +341,8 @@ func bridgeLine(b *api.Bridge) string {
 	if b.Gateway != "" {
 		line += " on " + b.Gateway
 	}
-	in, out := cmp.Or(b.Inbound, new(status.BridgeInbound)), cmp.Or(b.Outbound, new(status.BridgeOutbound))
+	in := cmp.Or(b.Inbound, new(status.BridgeInbound))
+	out := cmp.Or(b.Outbound, new(status.BridgeOutbound))
 	for _, n := range []struct {
 		count int64
 		text  string

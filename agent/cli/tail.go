@@ -111,7 +111,8 @@ func checkTail(q *api.TailQuery, from, since string) error {
 }
 
 func runTail(c *cobra.Command, client *api.Client, q api.TailQuery, asJSON bool) error {
-	out, p := c.OutOrStdout(), newColors(c.OutOrStdout())
+	out := c.OutOrStdout()
+	p := newColors(c.OutOrStdout())
 	err := client.Tail(c.Context(), q, func(r *api.TailRecord) error {
 		if asJSON {
 			return json.NewEncoder(out).Encode(r)

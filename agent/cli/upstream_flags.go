@@ -67,7 +67,8 @@ func (f *upstreamFlags) uplink() (config.Uplink, error) {
 		}
 	}
 	k.Brokers = f.brokers
-	k.TLS.Enabled, k.TLS.CAFile = f.tls || f.caFile != "", f.caFile
+	k.TLS.Enabled = f.tls || f.caFile != ""
+	k.TLS.CAFile = f.caFile
 	if (f.user == "") != (f.passwordFile == "") {
 		return u, usageError("authentication requires both", "one of --user and --password-file is missing")
 	}

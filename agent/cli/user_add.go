@@ -117,9 +117,11 @@ func showACL(w io.Writer, name string, in *api.AuthInfo) {
 		writeLine(w, "It may use all topics: the gateway has no acl_file.")
 		return
 	}
-	rules, edit := in.ACLFile, in.ACLFile
+	rules := in.ACLFile
+	edit := in.ACLFile
 	if in.IsSiteACL {
-		rules, edit = "the site config", "your copy of the ACL, and send it with `cistern config set mqtt.acl_file=FILE`"
+		rules = "the site config"
+		edit = "your copy of the ACL, and send it with `cistern config set mqtt.acl_file=FILE`"
 	}
 	if len(in.Rules) > 0 {
 		writeLine(w, "It may use these topics, by the rules in %s:", rules)

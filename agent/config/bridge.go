@@ -51,7 +51,8 @@ func (d *document) validateBridges(c *Config) {
 	names := map[string]bool{}
 	sessions := map[[2]string]bool{{c.Uplink.MQTT.URL, c.Uplink.MQTT.ClientID}: true}
 	for i := range c.Bridges {
-		b, path := &c.Bridges[i], fmt.Sprintf("bridge[%d]", i)
+		b := &c.Bridges[i]
+		path := fmt.Sprintf("bridge[%d]", i)
 		if b.ClientID == "" && c.IsSite() {
 			b.ClientID = "cistern-" + c.Gateway.Site + "-" + b.Name
 		}
@@ -64,7 +65,8 @@ func (d *document) validateBridges(c *Config) {
 		session := [2]string{b.URL, b.ClientID}
 		d.require(b.ClientID == "" || !sessions[session], path+".client_id", "",
 			"is %q, which the uplink or another bridge uses at %s; a broker allows only one connection with the same client_id", b.ClientID, b.URL)
-		names[b.Name], sessions[session] = true, true
+		names[b.Name] = true
+		sessions[session] = true
 		d.validateBroker(path, b.URL, b.ClientID, b.User, b.PasswordFile, &b.TLS)
 		d.validateALPN(path, b.ALPN, b.TLS)
 		d.validateFallbacks(path, b.FallbackURLs, b.TLS)
@@ -87,7 +89,8 @@ func (d *document) validateTopics(path string, rules topicmap.Rules) {
 
 // RuleProblem describes why the gateway cannot use r and suggests a fix. problem is empty if r is valid.
 func RuleProblem(r topicmap.Rule) (problem, hint string) {
-	local, remote := r.LocalFilter(), r.RemoteFilter()
+	local := r.LocalFilter()
+	remote := r.RemoteFilter()
 	for _, prefix := range []string{r.LocalPrefix, r.RemotePrefix} {
 		if strings.ContainsAny(prefix, "+#\x00") {
 			return fmt.Sprintf("the prefix %q has a wildcard", prefix), "only filter may contain + or #"

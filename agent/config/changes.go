@@ -44,7 +44,8 @@ func (c *Config) Changes(next *Config) (keys []string) {
 	all := maps.Clone(before)
 	maps.Copy(all, after)
 	for key := range all {
-		oldValue, newValue := before[key], after[key]
+		oldValue := before[key]
+		newValue := after[key]
 		switch {
 		case !oldValue.IsValid() || !newValue.IsValid(): // a list entry was added or removed
 			keys = append(keys, key[:strings.LastIndexByte(key, ']')+1])

@@ -20,7 +20,8 @@ func (d *document) expand(path string, v any) (expanded any, ok bool) {
 	expanded = mapStrings(v, func(text string) string {
 		return variable.ReplaceAllStringFunc(text, func(match string) string {
 			parts := variable.FindStringSubmatch(match)
-			name, fallback := parts[1], parts[2]
+			name := parts[1]
+			fallback := parts[2]
 			switch {
 			case match == "$${":
 				return "${"

@@ -20,7 +20,9 @@ func (d *document) err() error {
 	slices.SortFunc(d.errors, func(a, b *configdata.Error) int { return strings.Compare(order(a), order(b)) })
 	for _, e := range d.errors {
 		if d.siteFile != "" && cmp.Or(e.File, d.siteFile) == d.siteFile { // users never edit the stored file
-			e.File, e.Line, e.Column = SiteConfigName, 0, 0
+			e.File = SiteConfigName
+			e.Line = 0
+			e.Column = 0
 		}
 	}
 	return d.errors
@@ -84,9 +86,11 @@ func (d *document) failUnknownOption(table, key string, known []declaration) {
 // failValue records an error for a value that is not allowed.
 func (d *document) failValue(path string, v any, k declaration) {
 	example := strings.NewReplacer(`""`, `"..."`, "[]", `["..."]`).Replace(k.example)
-	problem, hint := "must look like "+example, ""
+	problem := "must look like " + example
+	hint := ""
 	if k.allowed != "" {
-		problem, hint = "allowed values are "+k.allowed, "for example "+k.example
+		problem = "allowed values are " + k.allowed
+		hint = "for example " + k.example
 	}
 	switch typed := v.(type) {
 	case string:
@@ -103,13 +107,15 @@ func (d *document) failValue(path string, v any, k declaration) {
 // didYouMean returns a hint naming the entry of words that is closest to word, or "" if none is close enough.
 // The edit distance may be at most two, or one for a short word.
 func didYouMean(word string, words []string) string {
-	best, limit := "", 3
+	best := ""
+	limit := 3
 	if len(word) < 5 {
 		limit = 2
 	}
 	for _, w := range words {
 		if d := distance(word, w); d < limit {
-			best, limit = w, d
+			best = w
+			limit = d
 		}
 	}
 	if best == "" {

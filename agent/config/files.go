@@ -73,7 +73,8 @@ func (c *Config) resolve(d *document) {
 			at = d.positionOf(f.key)
 		}
 		if name, local := strings.CutPrefix(*f.path, LocalFilePrefix); local && at.file == d.siteFile {
-			*f.path, at.file = name, d.file
+			*f.path = name
+			at.file = d.file
 		}
 		if *f.path != "" && !filepath.IsAbs(*f.path) {
 			*f.path = filepath.Join(filepath.Dir(at.file), *f.path)

@@ -46,7 +46,9 @@ func (l Layers) read() (Config, *document) {
 		inputs = append(inputs, input{t.Name, []byte(t.Text)})
 	}
 	d := newDocument()
-	d.siteFile, d.stored, d.getenv = SiteConfigName, true, func(name string) string { return l.Env[name] }
+	d.siteFile = SiteConfigName
+	d.stored = true
+	d.getenv = func(name string) string { return l.Env[name] }
 	return d.read(append(inputs, input{SiteConfigName, []byte(l.Site)})), d
 }
 
@@ -70,7 +72,8 @@ type Option struct {
 func (l Layers) Options(all bool) []Option {
 	c, d := l.read()
 	if l.Data != "" {
-		d.written["gateway.data"], d.at["gateway.data"] = value{l.Data, l.Data}, position{file: "--data"}
+		d.written["gateway.data"] = value{l.Data, l.Data}
+		d.at["gateway.data"] = position{file: "--data"}
 	}
 	w := &walker{c: &c, d: d, all: all}
 	w.table("", reflect.ValueOf(c), reflect.ValueOf(d.defaults))
@@ -107,7 +110,8 @@ func (w *walker) table(path string, v, defaults reflect.Value) {
 		w.options = slices.Delete(w.options, start, start+1)
 	}
 	for _, k := range inner {
-		p, field := join(path, k.key), fieldOf(v, k.key)
+		p := join(path, k.key)
+		field := fieldOf(v, k.key)
 		switch {
 		case p == internalTable && !w.d.isSet(p):
 		case !isList(field):
@@ -134,7 +138,8 @@ func (w *walker) insert(start int, table string, o Option) {
 
 func (w *walker) list(path string, entries reflect.Value) {
 	for i := range entries.Len() {
-		p, defaults := fmt.Sprintf("%s[%d]", path, i), reflect.New(entries.Type().Elem()).Elem()
+		p := fmt.Sprintf("%s[%d]", path, i)
+		defaults := reflect.New(entries.Type().Elem()).Elem()
 		newDocument().readTable(p, entryDefaults(p), defaults)
 		w.table(p, entries.Index(i), defaults)
 	}
@@ -156,7 +161,8 @@ func (w *walker) option(path string, v, defaults reflect.Value, k declaration) {
 		o.Written = set.written
 	}
 	if IsFileOption(path) && o.Origin == SiteConfigName {
-		o.Value, o.Written = siteFileValue(o.Value), siteFileValue(o.Written)
+		o.Value = siteFileValue(o.Value)
+		o.Written = siteFileValue(o.Written)
 	}
 	w.options = append(w.options, o)
 }
@@ -323,7 +329,10 @@ func (l Layers) Locate(errs configdata.Errors, file string, text []byte) {
 			}
 		}
 		if place, ok := nearest(at, path); ok && e.File == SiteConfigName {
-			e.File, e.Line, e.Column, e.Key = file, place.line, place.column, path
+			e.File = file
+			e.Line = place.line
+			e.Column = place.column
+			e.Key = path
 		}
 	}
 	slices.SortStableFunc(errs, func(a, b *configdata.Error) int {

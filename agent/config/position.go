@@ -17,7 +17,9 @@ type position struct {
 // positions returns the position of every key in a valid TOML text, indexed by paths such as
 // stream[1].commit_window.
 func positions(in input) map[string]position {
-	at, entries, table := map[string]position{}, map[string]int{}, ""
+	at := map[string]position{}
+	entries := map[string]int{}
+	table := ""
 	var parser unstable.Parser
 	parser.Reset(in.text)
 
@@ -42,7 +44,8 @@ func positions(in input) map[string]position {
 	}
 	var addKeyValue func(table string, n *unstable.Node)
 	addKeyValue = func(table string, n *unstable.Node) {
-		path, value := addKey(table, n.Key(), false), n.Value()
+		path := addKey(table, n.Key(), false)
+		value := n.Value()
 		for keys := value.Children(); value.Kind == unstable.InlineTable && keys.Next(); {
 			addKeyValue(path, keys.Node())
 		}

@@ -12,7 +12,8 @@ import (
 // and keys never appear because the configuration only holds the paths of their files.
 func (c *Config) Public() string {
 	defaults := Default()
-	defaultValues, values := defaults.values(), c.values()
+	defaultValues := defaults.values()
+	values := c.values()
 	var b strings.Builder
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		v := values[key]

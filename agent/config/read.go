@@ -98,7 +98,8 @@ func (s Sources) WithSiteConfig(site string, stored bool) (Config, error) {
 		return Config{}, err
 	}
 	d := newDocument()
-	d.siteFile, d.stored = site, stored
+	d.siteFile = site
+	d.stored = stored
 	c := d.read(inputs)
 	c.from = s
 	c.layers = d.layers(inputs, s)
@@ -156,7 +157,8 @@ func read(inputs ...input) (Config, *document) {
 // readWithStored is like read but also applies the stored site config in the file site, unless site is "".
 func readWithStored(local []input, site string) (Config, *document, error) {
 	d := newDocument()
-	d.siteFile, d.stored = site, true
+	d.siteFile = site
+	d.stored = true
 	inputs, err := readInputs(site)
 	if err != nil {
 		return Config{}, d, err
@@ -180,7 +182,8 @@ func (d *document) read(inputs []input) Config {
 	}
 	var site *layer
 	if last := len(inputs) - 1; d.siteFile != "" {
-		site, layers = &layers[last], layers[:last]
+		site = &layers[last]
+		layers = layers[:last]
 	}
 	if len(layers) > 0 {
 		d.file = inputs[0].file

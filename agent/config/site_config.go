@@ -84,7 +84,8 @@ func (d *document) ignoreLocal(site *layer, local []layer) {
 
 // remove removes an option or table, but keeps options that the site config cannot set.
 func (l layer) remove(path string) {
-	table, parent := l.values, ""
+	table := l.values
+	parent := ""
 	parts := strings.Split(path, ".")
 	key := parts[len(parts)-1]
 	if streams, _ := table["stream"].([]any); parts[0] == "stream" && len(parts) > 2 {
@@ -92,7 +93,8 @@ func (l layer) remove(path string) {
 		if i < 0 || key == "name" {
 			return
 		}
-		table, parent = streams[i].(map[string]any), fmt.Sprintf("stream[%d]", i)
+		table = streams[i].(map[string]any)
+		parent = fmt.Sprintf("stream[%d]", i)
 	} else {
 		for _, part := range parts[:len(parts)-1] {
 			table, _ = table[part].(map[string]any)

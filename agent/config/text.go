@@ -31,7 +31,8 @@ func explainCharacter(e *configdata.Error, line string) {
 		default:
 			continue
 		}
-		e.Column, e.Hint = utf8.RuneCountInString(line[:i])+1, hint
+		e.Column = utf8.RuneCountInString(line[:i]) + 1
+		e.Hint = hint
 		return
 	}
 }

@@ -21,10 +21,12 @@ var sizeUnits = []struct {
 
 // parseSize parses a size in bytes, such as "64KiB", "1.5GiB", "500MB" or "4096".
 func parseSize(s string) (int64, error) {
-	number, unit := strings.TrimSpace(s), 1.0
+	number := strings.TrimSpace(s)
+	unit := 1.0
 	for _, u := range sizeUnits {
 		if rest, ok := strings.CutSuffix(number, u.word); ok {
-			number, unit = strings.TrimSpace(rest), u.bytes
+			number = strings.TrimSpace(rest)
+			unit = u.bytes
 			break
 		}
 	}

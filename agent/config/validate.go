@@ -103,7 +103,8 @@ func (d *document) validateGateway(c *Config) {
 		d.require(name != "" && !strings.ContainsAny(name, "/*: "), "status.hosts", "", "has %q; must look like \"gateway-1.plant.example\"", name)
 	}
 	f := c.Status.Files
-	hasAll, hasNone := f.CertFile != "" && f.KeyFile != "" && f.PasswordFile != "", f == basicauth.Files{}
+	hasAll := f.CertFile != "" && f.KeyFile != "" && f.PasswordFile != ""
+	hasNone := f == basicauth.Files{}
 	d.require(hasAll || hasNone, "status", "", "cert_file, key_file and password_file go together")
 	d.require(hasNone || c.Status.HTTP != "", "status.cert_file", "add http, such as \":8443\"", "needs an address")
 	err = validateSocket(c.Status.Socket)
@@ -255,7 +256,8 @@ func (d *document) validateRoutes(c *Config) {
 	for _, s := range c.Streams {
 		names = append(names, s.Name)
 	}
-	hasCatchAll, used := false, false
+	hasCatchAll := false
+	used := false
 	for i, r := range c.MQTT.Routes {
 		path := fmt.Sprintf("mqtt.route[%d]", i)
 		if r.Filter != "" {
@@ -363,11 +365,13 @@ func (d *document) validateDownlink(c *Config) {
 	for _, name := range []string{metadata.CommandsStream, metadata.ReceiptsStream} {
 		i := slices.IndexFunc(c.Streams, func(s metadata.StreamConfig) bool { return s.Name == name })
 		if i < 0 {
-			i, c.Streams = len(c.Streams), append(c.Streams, metadata.DefaultStreamConfig(name))
+			i = len(c.Streams)
+			c.Streams = append(c.Streams, metadata.DefaultStreamConfig(name))
 		}
 		s := &c.Streams[i]
 		d.require(s.Partitions == 1, fmt.Sprintf("stream[%d].partitions", i), "", "is %d; the streams of [downlink] have one partition", s.Partitions)
-		s.SiteOnly, s.Acks = name == metadata.CommandsStream, metadata.AcksAll
+		s.SiteOnly = name == metadata.CommandsStream
+		s.Acks = metadata.AcksAll
 	}
 }
 

@@ -71,7 +71,8 @@ func (d *document) readOption(path string, v any, into reflect.Value, k declarat
 	if text, isText := expanded.(string); isText && expanded != v {
 		expanded = convert(text, into)
 	}
-	d.written[path], d.inValue = value{v, expanded}, true
+	d.written[path] = value{v, expanded}
+	d.inValue = true
 	d.readValue(path, expanded, into, k)
 	d.inValue = false
 }
@@ -143,9 +144,11 @@ func (d *document) readList(path string, values []any, into reflect.Value, k dec
 	into.SetZero()
 	maps.DeleteFunc(d.written, func(p string, _ value) bool { return strings.HasPrefix(p, path+"[") })
 	for i, v := range values {
-		p, entry := fmt.Sprintf("%s[%d]", path, i), reflect.New(into.Type().Elem()).Elem()
+		p := fmt.Sprintf("%s[%d]", path, i)
+		entry := reflect.New(into.Type().Elem()).Elem()
 		if rule, isRule := entry.Addr().Interface().(*topicmap.Rule); isRule {
-			rule.Direction, rule.QoS = topicmap.Out, 1
+			rule.Direction = topicmap.Out
+			rule.QoS = 1
 			if filter, short := v.(string); short {
 				v = map[string]any{"filter": filter}
 			}

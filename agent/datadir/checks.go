@@ -34,7 +34,8 @@ var FreeBytes = vfs.OS.Free
 // CheckSize returns an error if the file system is too small for a new data directory. A gateway that already has
 // a journal starts on any disk, since it may have a backlog to deliver.
 func CheckSize(c *config.Config) error {
-	data, least := c.Gateway.Data, c.MinDiskBytes()
+	data := c.Gateway.Data
+	least := c.MinDiskBytes()
 	free, err := FreeBytes(data)
 	if err != nil || free >= least || segstore.Exists(data) {
 		return nil // opening the store explains an error better

@@ -30,6 +30,7 @@ func (c *clock) observe(arrived, here time.Time, isNew bool) {
 	now := c.at(here)
 	c.measured = c.measured || isNew
 	if arrived.After(now) || isNew && now.Sub(arrived) > maxDelay {
-		c.upstream, c.local = arrived, here
+		c.upstream = arrived
+		c.local = here
 	}
 }

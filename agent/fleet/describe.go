@@ -12,7 +12,8 @@ import (
 
 // title returns the most specific title of a problem, and the subject for its %s if it has one.
 func (s scope) title(p *Problem) (format, name string) {
-	def, first := p.Code.Definition(), &p.Gateways[0]
+	def := p.Code.Definition()
+	first := &p.Gateways[0]
 	switch offline := s.sums.DevicesOffline; {
 	case p.Code == api.DevicesOffline && offline > 1:
 		return def.Many, human.Plural(offline, "device")
@@ -59,13 +60,18 @@ var plainName = regexp.MustCompile(`^\w[\w.@:-]*$`)
 
 // describe sets the texts of a problem and its consequences.
 func (s scope) describe(p *Problem) {
-	p.Headline, p.Seconds, p.Details = s.headline(p), s.age(p), s.details(p)
+	p.Headline = s.headline(p)
+	p.Seconds = s.age(p)
+	p.Details = s.details(p)
 	for i := range p.Consequences {
 		c := &p.Consequences[i]
-		c.Headline, c.Seconds, c.Details = fill(s.title(c)), s.age(c), s.details(c)
+		c.Headline = fill(s.title(c))
+		c.Seconds = s.age(c)
+		c.Details = s.details(c)
 	}
 	if p.Severity == api.Failing && p.Code.Warning().Severity != api.Failing { // the remedy for a harmless fault would not do
-		p.Hint, p.Command = p.Consequences[0].Hint, p.Consequences[0].Command
+		p.Hint = p.Consequences[0].Hint
+		p.Command = p.Consequences[0].Command
 	}
 	if user := p.Gateways[0].user; p.hasOneDevice() && plainName.MatchString(user) {
 		p.Command = strings.Replace(p.Command, " USER", " "+user, 1)
@@ -89,7 +95,8 @@ const maxDetailLines = 6
 // details returns the detail lines of a problem. Each begins with its gateways, unless that goes without saying.
 func (s scope) details(p *Problem) []string {
 	var texts []string
-	groups, isCut := map[string][]Affected{}, false
+	groups := map[string][]Affected{}
+	isCut := false
 	for _, a := range p.Gateways {
 		if len(a.Details) == 0 {
 			a.Details = []string{""}

@@ -35,7 +35,9 @@ func (r *Reader) explain(err error) error { return Explain(&r.config, r.topic, e
 // nil if err is nil.
 func Explain(c *kafka.Config, topic string, err error) error {
 	is := func(e error) bool { return errors.Is(err, e) }
-	server, problem, hint := c.Brokers[0], "", ""
+	server := c.Brokers[0]
+	problem := ""
+	hint := ""
 	user, principal := c.Principal()
 	op, isDial := errors.AsType[*net.OpError](err)
 	isDial = isDial && op.Op == "dial"
@@ -49,25 +51,32 @@ func Explain(c *kafka.Config, topic string, err error) error {
 		problem = fmt.Sprintf("no permission to read upstream topic %q for %s", topic, user)
 		hint = c.PermissionHint(fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation Read --topic %s`", server, principal, topic))
 	case is(kerr.SaslAuthenticationFailed) && c.SASL != nil && c.SASL.Mechanism == kafka.OAuthBearer:
-		problem, hint = "the upstream rejects the token", "renew token_file, or correct scope and extensions in [uplink.kafka.sasl]"
+		problem = "the upstream rejects the token"
+		hint = "renew token_file, or correct scope and extensions in [uplink.kafka.sasl]"
 	case is(kerr.SaslAuthenticationFailed) && c.UsesIAM():
-		problem, hint = "MSK rejects the AWS credentials", kafka.IAMAuthHint
+		problem = "MSK rejects the AWS credentials"
+		hint = kafka.IAMAuthHint
 	case is(kerr.SaslAuthenticationFailed), is(kafka.ErrAuth) && is(io.ErrUnexpectedEOF):
 		problem = fmt.Sprintf("the upstream rejects %s or the password", user)
 		hint = "check the user, the password file and the mechanism"
 	case is(kafka.ErrTLS):
-		problem, hint = "the upstream requires TLS on this port", "use --tls, or enabled = true in [uplink.kafka.tls]"
+		problem = "the upstream requires TLS on this port"
+		hint = "use --tls, or enabled = true in [uplink.kafka.tls]"
 	case is(kafka.ErrNoTLS):
-		problem, hint = "the upstream does not use TLS on this port", "specify its TLS port, or connect without TLS"
+		problem = "the upstream does not use TLS on this port"
+		hint = "specify its TLS port, or connect without TLS"
 	case errors.As(err, new(x509.UnknownAuthorityError)):
 		problem = "the upstream's certificate is signed by an unknown CA"
 		hint = "specify the CA certificate with --ca-file, or as ca_file in [uplink.kafka.tls]"
 	case drain.CertificateHint(err) != "":
-		problem, hint = "no TLS connection to the upstream", drain.CertificateHint(err)
+		problem = "no TLS connection to the upstream"
+		hint = drain.CertificateHint(err)
 	case is(io.ErrUnexpectedEOF) && c.TLS == nil:
-		problem, hint = "the upstream closed the connection", "this port may require TLS or a user: --tls, --user"
+		problem = "the upstream closed the connection"
+		hint = "this port may require TLS or a user: --tls, --user"
 	case is(io.ErrUnexpectedEOF) && c.SASL == nil:
-		problem, hint = "the upstream closed the connection", "it may require a user: --user"
+		problem = "the upstream closed the connection"
+		hint = "it may require a user: --user"
 	case is(kafka.ErrNoBroker):
 		err = fault.Unavailable.Wrap(err)
 		problem = "the upstream is unreachable at " + strings.Join(c.Brokers, ", ")

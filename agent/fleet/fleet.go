@@ -122,7 +122,8 @@ func (f *Fleet) add(key string, value []byte, at time.Time, isRecent bool) {
 		f.members[key] = m
 	}
 	delete(f.invalid, key)
-	f.bytes, m.bytes = bytes, len(value)
+	f.bytes = bytes
+	m.bytes = len(value)
 	if r == nil {
 		f.history.clear(&m.contributions, at)
 		delete(f.members, key)
@@ -159,7 +160,9 @@ func (f *Fleet) followClock(now time.Time) {
 func (m *member) update(r *api.Report, at time.Time) {
 	m.trackProcess(r)
 	before := m.others
-	m.report, m.seen, m.others = r, at, nil
+	m.report = r
+	m.seen = at
+	m.others = nil
 	if len(r.Unreachable)+len(r.Left) == 0 {
 		return
 	}
@@ -182,7 +185,8 @@ func (m *member) update(r *api.Report, at time.Time) {
 func (m *member) trackProcess(r *api.Report) {
 	switch {
 	case m.report == nil || r.Clock == "unset":
-		m.previous, m.shared = nil, false
+		m.previous = nil
+		m.shared = false
 	case !r.Started.Equal(m.report.Started):
 		m.shared = m.previous != nil && r.Started.Equal(m.previous.report.Started)
 		m.previous = &member{report: m.report, seen: m.seen}
@@ -211,7 +215,8 @@ func (f *Fleet) init() {
 	if f.members != nil {
 		return
 	}
-	f.members, f.invalid = map[string]*member{}, map[string]*invalid{}
+	f.members = map[string]*member{}
+	f.invalid = map[string]*invalid{}
 	step := upstreamStep
 	if f.SingleSite {
 		step = SiteStep
@@ -230,7 +235,8 @@ func (f *Fleet) countInvalid(key string, err error, at time.Time, unknownSite bo
 		f.invalid[strings.Clone(key)] = i
 	}
 	i.records++
-	i.latest, i.err = at, err
+	i.latest = at
+	i.err = err
 }
 
 // parseReport returns the report in a record, or nil for a tombstone.
@@ -363,7 +369,8 @@ func (m *member) gateway(now time.Time, absent string) Gateway {
 	case absent != "":
 		g.State = absent
 	case g.SeenSeconds > unresponsiveAfter(r.NextSeconds):
-		g.State, g.OfflineSince = Unresponsive, m.seen
+		g.State = Unresponsive
+		g.OfflineSince = m.seen
 	}
 	if g.State != Alive {
 		g.Report = aged(r, g.SeenSeconds)

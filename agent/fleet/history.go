@@ -102,7 +102,8 @@ func (t *timeline) add(c *contribution, previous, r *api.Report, arrival time.Ti
 	}
 	c.site = t.sites[r.Site]
 	at := max(arrival.UnixMilli(), c.at)
-	slot, previousSlot := at/t.step, c.at/t.step
+	slot := at / t.step
+	previousSlot := c.at / t.step
 	sameProcess := previous != nil && previous.Started.Equal(r.Started)
 	continues := sameProcess && at <= c.due
 	backlogSlot := slot
@@ -126,7 +127,11 @@ func (t *timeline) add(c *contribution, previous, r *api.Report, arrival time.Ti
 	}
 	t.spread(c, from, (slot+1)*t.step, in, out)
 
-	c.at, c.due, c.in, c.out, c.backlog = at, 0, in, out, r.Backlog.Records
+	c.at = at
+	c.due = 0
+	c.in = in
+	c.out = out
+	c.backlog = r.Backlog.Records
 	if r.NextSeconds > 0 {
 		c.due = at + int64(r.NextSeconds)*1500 + maxDelay.Milliseconds() // half an interval late
 	}
@@ -166,7 +171,10 @@ func (t *timeline) clear(c *contribution, at time.Time) {
 	if slotEnd := (c.at/t.step + 1) * t.step; end < slotEnd { // its devices now count at the other gateways
 		t.spread(c, end, slotEnd, -c.in, -c.out)
 	}
-	c.backlog, c.due, c.in, c.out = 0, 0, 0, 0
+	c.backlog = 0
+	c.due = 0
+	c.in = 0
+	c.out = 0
 }
 
 func (t *timeline) apply(c *contribution, slot int64, p point, m mark) {
@@ -182,7 +190,8 @@ func (s *series) add(slot int64, p point, m mark) {
 	for reused := max(s.last+1, slot-size+1); reused <= slot; reused++ {
 		i := reused % size
 		s.before += s.points[i].change
-		s.points[i], s.marks[i] = point{}, 0
+		s.points[i] = point{}
+		s.marks[i] = 0
 	}
 	s.last = max(s.last, slot)
 	if slot < s.first() {
@@ -218,16 +227,21 @@ func (t *timeline) read(now int64, site string, latest []*contribution) []sample
 	size := int64(len(s.points))
 	first := now/t.step - size + 1
 	all := t.sinceLatest(first, now, latest)
-	backlog, next := s.before, s.first()
+	backlog := s.before
+	next := s.first()
 	for i := range all {
-		slot, x := first+int64(i), &all[i]
+		slot := first + int64(i)
+		x := &all[i]
 		for ; next <= min(slot, s.last); next++ {
 			backlog += s.points[next%size].change
 		}
-		x.end, x.backlog = min(now, (slot+1)*t.step), backlog
+		x.end = min(now, (slot+1)*t.step)
+		x.backlog = backlog
 		if slot >= s.first() && slot <= s.last {
 			p := s.points[slot%size]
-			x.in, x.out, x.mark = x.in+float64(p.in), x.out+float64(p.out), x.mark|s.marks[slot%size]
+			x.in = x.in + float64(p.in)
+			x.out = x.out + float64(p.out)
+			x.mark = x.mark | s.marks[slot%size]
 		}
 	}
 	start := slices.IndexFunc(all, func(x sample) bool { return x.mark&reported != 0 })
@@ -249,11 +263,15 @@ func (t *timeline) sinceLatest(first, now int64, latest []*contribution) []sampl
 		case now > c.due:
 			all[i].mark |= missed
 		default:
-			all[i].in, all[i].out, all[i].mark = all[i].in+float64(c.in), all[i].out+float64(c.out), all[i].mark|reported
+			all[i].in = all[i].in + float64(c.in)
+			all[i].out = all[i].out + float64(c.out)
+			all[i].mark = all[i].mark | reported
 		}
 	}
 	for i := 1; i < len(all); i++ {
-		all[i].in, all[i].out, all[i].mark = all[i].in+all[i-1].in, all[i].out+all[i-1].out, all[i].mark|all[i-1].mark
+		all[i].in = all[i].in + all[i-1].in
+		all[i].out = all[i].out + all[i-1].out
+		all[i].mark = all[i].mark | all[i-1].mark
 	}
 	return all
 }
@@ -280,10 +298,12 @@ func (f *Fleet) History(now time.Time, site string) History {
 	var ofDay, ofHour []*contribution
 	for _, m := range f.members {
 		if site == "" || m.report.Site == site {
-			ofDay, ofHour = append(ofDay, &m.contributions.day), append(ofHour, &m.contributions.hour)
+			ofDay = append(ofDay, &m.contributions.day)
+			ofHour = append(ofHour, &m.contributions.hour)
 		}
 	}
-	day, hour := f.history.day.read(now.UnixMilli(), site, ofDay), f.history.hour.read(now.UnixMilli(), site, ofHour)
+	day := f.history.day.read(now.UnixMilli(), site, ofDay)
+	hour := f.history.hour.read(now.UnixMilli(), site, ofHour)
 	if len(hour) > 0 {
 		day = slices.DeleteFunc(day, func(x sample) bool { return x.end >= hour[0].end })
 	}
@@ -302,9 +322,14 @@ func (h *History) add(x sample) {
 	var in, out *float32
 	var backlog *int64
 	if x.mark&reported != 0 {
-		in, out, backlog = cleanRate(x.in), cleanRate(x.out), new(x.backlog)
+		in = cleanRate(x.in)
+		out = cleanRate(x.out)
+		backlog = new(x.backlog)
 	}
-	h.Times, h.In, h.Out, h.Records = append(h.Times, x.end/1000), append(h.In, in), append(h.Out, out), append(h.Records, backlog)
+	h.Times = append(h.Times, x.end/1000)
+	h.In = append(h.In, in)
+	h.Out = append(h.Out, out)
+	h.Records = append(h.Records, backlog)
 	h.Partial = append(h.Partial, x.mark == reported|missed)
 }
 

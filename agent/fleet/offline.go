@@ -20,7 +20,8 @@ func (w *Pipeline) markLastKnown(sums *Sums) {
 		w.Out = Stage{Text: "was " + human.Rate(last.Rates.Drained) + "/s", Severity: api.Info}
 		w.LastKnown = "These are the last known figures. A gateway without an uplink keeps storing messages."
 	case sums.Alive == 0 && sums.Gateways > 0: // all are stopped
-		w.Devices.Severity, w.In.Severity = api.Info, api.Info
+		w.Devices.Severity = api.Info
+		w.In.Severity = api.Info
 	case last.Gateways > 0:
 		if sums.Devices == 0 {
 			w.Devices.Severity = cmp.Or(w.Devices.Severity, api.Info)

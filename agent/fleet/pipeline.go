@@ -67,12 +67,14 @@ func (s scope) pipeline(problems []Problem) Pipeline {
 
 // devices returns the first stage.
 func (s scope) devices(problems []Problem) Stage {
-	connected, offline := s.sums.Devices, s.sums.DevicesOffline
+	connected := s.sums.Devices
+	offline := s.sums.DevicesOffline
 	stage := Stage{human.Plural(connected, "device"), "connected", worstIn(problems, api.AreaDevices)}
 	switch {
 	case offline > 0:
 		stage.Text = fmt.Sprintf("%s, %s offline", human.Plural(connected+offline, "device"), human.Count(offline))
-		stage.Note, stage.Severity = human.Count(connected)+" connected", worse(stage.Severity, api.Warn)
+		stage.Note = human.Count(connected) + " connected"
+		stage.Severity = worse(stage.Severity, api.Warn)
 	case stage.Severity != "":
 	case connected == 0:
 		stage.Severity = api.Info
@@ -84,13 +86,15 @@ func (s scope) devices(problems []Problem) Stage {
 // gateway in the site warns of an outage, because an idle gateway is slow to notice one.
 func (s scope) upstream(problems []Problem) Stage {
 	outage := s.isSite && slices.ContainsFunc(s.gateways, Gateway.hasOutage)
-	kind, configured := "", false
+	kind := ""
+	configured := false
 	for i := range s.gateways {
 		g := &s.gateways[i]
 		if g.Report == nil || g.Report.Uplink == status.UplinkNone {
 			continue
 		}
-		kind, configured = cmp.Or(upstreamNames[g.Report.Upstream], kind), true
+		kind = cmp.Or(upstreamNames[g.Report.Upstream], kind)
+		configured = true
 		if g.State == Alive && g.Report.Uplink == status.UplinkUp && !outage {
 			return Stage{Text: cmp.Or(kind, "Upstream"), Note: "connected"}
 		}

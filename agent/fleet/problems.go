@@ -103,7 +103,9 @@ func (g *Gateway) addProblems(all []Problem, now time.Time, site []Gateway) []Pr
 		a := Affected{Site: g.Site, Name: g.Name, Since: seen.Add(-age), Details: []string{detail}, device: w.Device, user: w.User, source: g.Report}
 		for _, name := range w.About {
 			if isMember(site, name) {
-				a.Name, a.isSubject, a.secondhand = name, true, name != g.Name
+				a.Name = name
+				a.isSubject = true
+				a.secondhand = name != g.Name
 				all = addAffected(all, own, a)
 			}
 		}
@@ -155,7 +157,8 @@ func addAffected(all []Problem, w api.Warning, a Affected) []Problem {
 		p.Gateways[j] = a
 	} else if known := &p.Gateways[j]; known.source == a.source {
 		known.Details = slices.Concat(known.Details, a.Details)
-		known.device, known.user = "", ""
+		known.device = ""
+		known.user = ""
 	}
 	return all
 }
@@ -165,7 +168,8 @@ func merge(all, perSite []Problem) []Problem {
 	for _, p := range perSite {
 		i := index(all, p.Code)
 		if i < 0 {
-			i, all = len(all), append(all, Problem{Warning: p.Warning})
+			i = len(all)
+			all = append(all, Problem{Warning: p.Warning})
 		}
 		sum := &all[i]
 		sum.Severity = worse(sum.Severity, p.Severity)
@@ -177,7 +181,8 @@ func merge(all, perSite []Problem) []Problem {
 
 // splitBySite returns the parts of these problems that belong to each site, and the problems without a site.
 func splitBySite(problems []Problem) (perSite map[string][]Problem, rest []Problem) {
-	perSite, rest = map[string][]Problem{}, []Problem{}
+	perSite = map[string][]Problem{}
+	rest = []Problem{}
 	for _, p := range problems {
 		for _, a := range p.Gateways {
 			if a.Site == "" {
@@ -258,7 +263,8 @@ func ownSeverities(problems []Problem) map[string]api.Severity {
 // disambiguateNames appends the ID to the name of each gateway that shares its site and name with another one.
 // If they share the ID too, it also appends the start time. It returns a problem that lists these gateways.
 func disambiguateNames(now time.Time, all []Gateway) Problem {
-	names, keys := make(map[[2]string]int, len(all)), map[string]int{}
+	names := make(map[[2]string]int, len(all))
+	keys := map[string]int{}
 	for i := range all {
 		names[[2]string{all[i].Site, all[i].Name}]++
 	}

@@ -102,7 +102,8 @@ func (r *Reader) Load(ctx context.Context) error {
 
 // LoadAll is like Load, but never samples a large topic, and calls visit with every valid report.
 func (r *Reader) LoadAll(ctx context.Context, visit func(*api.Report)) error {
-	r.edgeReports, r.fleet.visit = maxCount, visit
+	r.edgeReports = maxCount
+	r.fleet.visit = visit
 	return r.Load(ctx)
 }
 
@@ -123,7 +124,10 @@ func (r *Reader) Follow(ctx context.Context) {
 // topic was read.
 func (r *Reader) View(_ context.Context, site string) View {
 	r.mu.Lock()
-	read, err, measured, isCreateTime := r.read, r.err, r.clock.measured, r.isCreateTime
+	read := r.read
+	err := r.err
+	measured := r.clock.measured
+	isCreateTime := r.isCreateTime
 	skipped := r.skipped
 	isBehind := time.Since(read) > retryTimeout
 	if read.IsZero() {
@@ -189,7 +193,8 @@ func (r *Reader) refresh(ctx context.Context) error {
 		return topic.Err
 	}
 	if topic.ID != r.topicID || len(topic.Partitions) < len(r.partitions) { // the topic was recreated
-		r.partitions, r.topicID = nil, topic.ID
+		r.partitions = nil
+		r.topicID = topic.ID
 	}
 	for i, p := range topic.Partitions {
 		if p.Leader < 0 {
@@ -312,7 +317,8 @@ func (r *Reader) add(record *batch.Record, at time.Time, i int) {
 func (r *Reader) arrivalOf(record *batch.Record, h *batch.Header, isNew bool) time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	at, here := time.UnixMilli(record.Timestamp), time.Now()
+	at := time.UnixMilli(record.Timestamp)
+	here := time.Now()
 	r.isCreateTime = !h.LogAppendTime()
 	if h.LogAppendTime() {
 		r.clock.observe(at, here, isNew)

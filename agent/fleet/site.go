@@ -16,13 +16,15 @@ func Members(site string, members []api.Member, formed bool, reported []Gateway)
 		g := Gateway{Site: site, Name: m.Name, State: Unresponsive, SeenSeconds: -1}
 		if i := slices.IndexFunc(reported, func(o Gateway) bool { return o.Name == m.Name }); i >= 0 {
 			g = reported[i]
-			g.Site, g.OfflineSince = site, time.Time{}
+			g.Site = site
+			g.OfflineSince = time.Time{}
 		} else if m.ID == 0 && !m.Self && formed {
 			continue
 		}
 		switch {
 		case m.State == api.MemberLeft:
-			g.State, g.Report = Left, withoutBacklog(g.Report)
+			g.State = Left
+			g.Report = withoutBacklog(g.Report)
 		case m.IsDead():
 			g.State = Dead
 		case g.State != Alive:
@@ -42,7 +44,8 @@ func withoutBacklog(r *api.Report) *api.Report {
 		return nil
 	}
 	left := *r
-	left.Backlog, left.Streams = api.Backlog{OldestSeconds: -1}, nil
+	left.Backlog = api.Backlog{OldestSeconds: -1}
+	left.Streams = nil
 	return &left
 }
 
@@ -70,12 +73,14 @@ func OwnSummary(d *api.Document) api.Summary {
 // their full details.
 func gatewayOf(d *api.Document) Gateway {
 	r := digest.NewReport(d, time.Minute)
-	r.Warnings, r.MoreWarnings = d.Warnings(), 0
+	r.Warnings = d.Warnings()
+	r.MoreWarnings = 0
 	return Gateway{Site: r.Site, Name: r.Gateway, State: Alive, Report: r}
 }
 
 func viewOf(own *api.Document, others []Gateway) View {
-	site, all := own.Gateway.Site, []Gateway{gatewayOf(own)}
+	site := own.Gateway.Site
+	all := []Gateway{gatewayOf(own)}
 	if s := own.Site; s != nil && s.Self() != nil && !s.Quorum.Removed { // a removed gateway's member list is stale
 		all = append(all, others...)
 		for _, r := range own.LastReports {

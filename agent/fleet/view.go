@@ -133,7 +133,9 @@ func NewView(now time.Time, site string, gateways []Gateway, more ...Problem) Vi
 	for i := range all {
 		s.describe(&all[i])
 	}
-	v.Problems, v.Summary, v.Pipeline = all, s.summary(all), s.pipeline(all)
+	v.Problems = all
+	v.Summary = s.summary(all)
+	v.Pipeline = s.pipeline(all)
 	if len(v.Sites) > 1 && !unread {
 		v.countAffectedSites()
 	}
@@ -166,10 +168,15 @@ func newSite(now time.Time, gateways []Gateway, problems []Problem) Site {
 	severities := ownSeverities(problems)
 	hasMajority := slices.ContainsFunc(gateways, Gateway.isInMajority)
 	for i := range gateways {
-		g, r := &gateways[i], gateways[i].Report
-		g.Severity, g.Condition, g.StateText, g.EmptySeconds = severities[g.Name], g.State, stateTexts[g.State], -1
+		g := &gateways[i]
+		r := gateways[i].Report
+		g.Severity = severities[g.Name]
+		g.Condition = g.State
+		g.StateText = stateTexts[g.State]
+		g.EmptySeconds = -1
 		if g.State == Alive && g.Severity != "" {
-			g.Condition, g.StateText = string(g.Severity), string(g.Severity)
+			g.Condition = string(g.Severity)
+			g.StateText = string(g.Severity)
 		}
 		if !g.OfflineSince.IsZero() {
 			g.StateText = "offline"

@@ -15,10 +15,13 @@ import (
 
 // inspectBoard refreshes the board report every minute until ctx is canceled.
 func (r *Reporter) inspectBoard(ctx context.Context) error {
-	dataDisk, powerFail := r.cfg.DataDisk.Device, LastPowerFail(r.config.Gateway.Data)
-	journal, wasUnderVoltage := int64(0), false
+	dataDisk := r.cfg.DataDisk.Device
+	powerFail := LastPowerFail(r.config.Gateway.Data)
+	journal := int64(0)
+	wasUnderVoltage := false
 	for {
-		report, written := board.ReadReport("/"), r.store.Stats().BytesWritten
+		report := board.ReadReport("/")
+		written := r.store.Stats().BytesWritten
 		for i := range report.Disks {
 			own := int64(0)
 			if report.Disks[i].Device == dataDisk {
@@ -44,7 +47,8 @@ func (r *Reporter) countWear(d *hardware.Disk, report *hardware.Report, journal 
 	if d.ID() == "" {
 		return
 	}
-	key, state := "wear/"+d.ID(), r.store.State()
+	key := "wear/" + d.ID()
+	state := r.store.State()
 	var w board.Wear
 	_ = json.Unmarshal(state.Get(key), &w) // a new disk has no total yet, and starts at 0
 	before := w.Bytes

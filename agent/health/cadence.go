@@ -28,7 +28,8 @@ func (m *CadenceMeter) Update(now time.Time, count int64) api.Cadence {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	hasGrown := m.set && count > m.last
-	m.last, m.set = count, true
+	m.last = count
+	m.set = true
 	if n := len(m.arrivals); hasGrown && (n == 0 || now.Sub(m.arrivals[n-1]) >= minArrivalGap) {
 		m.arrivals = append(m.arrivals[max(0, n+1-steadyArrivals):], now)
 	}
@@ -36,7 +37,8 @@ func (m *CadenceMeter) Update(now time.Time, count int64) api.Cadence {
 		return api.Silent
 	}
 	latest := m.arrivals[len(m.arrivals)-1]
-	silence, gap := now.Sub(latest), latest.Sub(m.arrivals[0])/(steadyArrivals-1)
+	silence := now.Sub(latest)
+	gap := latest.Sub(m.arrivals[0]) / (steadyArrivals - 1)
 	switch {
 	case len(m.arrivals) == steadyArrivals && gap <= maxArrivalGap && silence <= 2*gap:
 		return api.Steady

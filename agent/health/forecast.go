@@ -51,7 +51,9 @@ func (f *forecaster) observe(now time.Time, u segstore.Usage) {
 		return
 	}
 	if f.next.IsZero() && u.AddedBytes > 0 {
-		f.next, f.counted, f.backlog = now.Add(time.Minute), u.AddedBytes, []int64{u.BacklogBytes}
+		f.next = now.Add(time.Minute)
+		f.counted = u.AddedBytes
+		f.backlog = []int64{u.BacklogBytes}
 	}
 	minuteEnded := false
 	for ; !f.next.IsZero() && !now.Before(f.next); f.next = f.next.Add(time.Minute) {
@@ -60,12 +62,15 @@ func (f *forecaster) observe(now time.Time, u segstore.Usage) {
 		total := atEnd(f.last.AddedBytes, u.AddedBytes)
 		f.added = lastN(append(f.added, total-f.counted), historyMinutes)
 		f.backlog = lastN(append(f.backlog, atEnd(f.last.BacklogBytes, u.BacklogBytes)), hour+1)
-		f.counted, minuteEnded = total, true
+		f.counted = total
+		minuteEnded = true
 	}
-	f.lastAt, f.last = now, u
+	f.lastAt = now
+	f.last = u
 	if minuteEnded {
 		minutes := withoutBurst(sinceRise(f.added))
-		f.dailyRate, f.hourlyRate = busiestDay(minutes), perSecond(lastN(minutes, hour))
+		f.dailyRate = busiestDay(minutes)
+		f.hourlyRate = perSecond(lastN(minutes, hour))
 		f.retained = retainedFraction(f.added, f.backlog)
 	}
 }
@@ -84,7 +89,8 @@ func (f *forecaster) forecast(stalled bool) api.Forecast {
 		return api.Forecast{State: api.ForecastIdle}
 	}
 	free := float64(max(0, f.last.CapacityBytes-f.last.BacklogBytes))
-	state, rate := api.ForecastSteady, f.dailyRate
+	state := api.ForecastSteady
+	rate := f.dailyRate
 	if free < f.hourlyRate*nearHorizon*60 {
 		rate = max(rate, f.hourlyRate)
 	}
@@ -93,7 +99,8 @@ func (f *forecaster) forecast(stalled bool) api.Forecast {
 	case stalled:
 		state = api.ForecastFilling
 	case f.retained > 0 && !shrinking:
-		state, rate = api.ForecastFilling, rate*f.retained
+		state = api.ForecastFilling
+		rate = rate * f.retained
 	}
 	return api.Forecast{State: state, Seconds: max(1, int64(min(free/rate, float64(api.MaxForecastSeconds))))}
 }
@@ -114,7 +121,8 @@ func sinceRise(minutes []int64) []int64 {
 
 // withoutBurst returns a copy of minutes in which a one-time burst is capped at the usual peak.
 func withoutBurst(minutes []int64) []int64 {
-	peak, cut := usualPeak(minutes), make([]int64, len(minutes))
+	peak := usualPeak(minutes)
+	cut := make([]int64, len(minutes))
 	for i, n := range minutes {
 		cut[i] = min(n, peak)
 	}
@@ -130,7 +138,8 @@ func usualPeak(minutes []int64) int64 {
 	for i, n := range slices.Backward(minutes) {
 		peakFrom[i] = max(n, peakFrom[i+1])
 	}
-	lowest, peakBefore := peakFrom[span], int64(0)
+	lowest := peakFrom[span]
+	peakBefore := int64(0)
 	for i, n := range minutes[:len(minutes)-span] {
 		peakBefore = max(peakBefore, n)
 		lowest = min(lowest, max(peakBefore, peakFrom[i+1+span]))
@@ -155,14 +164,16 @@ func retainedFraction(added, backlog []int64) float64 {
 	var fraction float64
 	var allAdded, allGrown int64
 	for end := len(added); end >= growthStep; end -= growthStep {
-		in, grown := sum(added[end-growthStep:end]), backlog[end]-backlog[end-growthStep]
+		in := sum(added[end-growthStep : end])
+		grown := backlog[end] - backlog[end-growthStep]
 		if float64(grown) < minGrowth*float64(in) {
 			break
 		}
 		if in > 0 && allAdded > 0 { // excludes the oldest step, during which the growth began
 			fraction = min(1, float64(allGrown)/float64(allAdded))
 		}
-		allAdded, allGrown = allAdded+in, allGrown+grown
+		allAdded = allAdded + in
+		allGrown = allGrown + grown
 	}
 	return fraction
 }

@@ -45,7 +45,8 @@ func (r *Reporter) Status() *api.Document {
 	d.Traffic = api.Traffic{Stored: r.stored.Update(now, stored), Drained: r.drained.Update(now, drained)}
 	d.AuditError = r.cfg.Audit.Problem()
 	d.Board = r.describeBoard()
-	d.SiteConfig, d.Downlink = r.cfg.Rollouts.Describe(), r.cfg.Downlink.Status()
+	d.SiteConfig = r.cfg.Rollouts.Describe()
+	d.Downlink = r.cfg.Downlink.Status()
 	d.Storage.Forecast = r.forecast(d)
 	offline, _ := r.cfg.Roster.Missing(0)
 	d.MQTT.DevicesOffline = int64(offline)
@@ -121,8 +122,11 @@ func (r *Reporter) storageStatus() api.Storage {
 	s.AddLosses(r.store.Losses())
 	usage := r.usage()
 	r.forecaster.observe(time.Now(), usage)
-	s.CapacityBytes, s.BacklogBytes, s.AddedBytes = usage.CapacityBytes, usage.BacklogBytes, usage.AddedBytes
-	s.DailyWriteBudget, s.WriteBudgetReason = r.cfg.WriteBudget, r.cfg.WriteBudgetReason
+	s.CapacityBytes = usage.CapacityBytes
+	s.BacklogBytes = usage.BacklogBytes
+	s.AddedBytes = usage.AddedBytes
+	s.DailyWriteBudget = r.cfg.WriteBudget
+	s.WriteBudgetReason = r.cfg.WriteBudgetReason
 	s.WriteAllowance, s.WriteBudgetThrottled = r.cfg.Budget.Status()
 	s.FreeBytes, _ = vfs.OS.Free(r.config.Gateway.Data) // 0 if it is not known
 	return s

@@ -41,7 +41,8 @@ func (r *Reports) sample(ctx context.Context) {
 			return
 		case d = <-r.polled:
 		}
-		now, peers := activityOf(d), 0
+		now := activityOf(d)
+		peers := 0
 		if d.Site != nil {
 			peers = len(d.Site.Members) - 1
 		}
@@ -87,8 +88,12 @@ func (r *Reports) sinceCollected() time.Duration {
 // store appends reports to the status stream. It never waits for the disk.
 func (r *Reports) store(ctx context.Context, now time.Time, all []report) {
 	c := metadata.DefaultStreamConfig(metadata.StatusStream)
-	c.SiteOnly, c.WhenFull, c.DropUndrained = true, metadata.DropOldest, true
-	c.RetentionTime, c.RetentionBytes, c.CommitWindow = reportsRetention, reportsRetentionBytes, reportsWindow
+	c.SiteOnly = true
+	c.WhenFull = metadata.DropOldest
+	c.DropUndrained = true
+	c.RetentionTime = reportsRetention
+	c.RetentionBytes = reportsRetentionBytes
+	c.CommitWindow = reportsWindow
 	err := r.cfg.Store.PutStream(c)
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()

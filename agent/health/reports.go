@@ -323,7 +323,8 @@ func (r *Reports) trackMembers() {
 	}
 	for name := range r.members {
 		if !members[name] {
-			r.removed[keyOf(name)], r.removed[r.key(name)] = removedTombstones, 1
+			r.removed[keyOf(name)] = removedTombstones
+			r.removed[r.key(name)] = 1
 			r.fleet.Add(r.key(name), nil, time.Now())
 		}
 	}

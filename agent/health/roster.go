@@ -74,7 +74,8 @@ func (r *Reporter) mergeRosterOf(ctx context.Context, gateway string, p *rosterP
 		if err != nil {
 			return err
 		}
-		p.client, p.release = client, client.KeepConnection()
+		p.client = client
+		p.release = client.KeepConnection()
 	}
 	known := r.cfg.Roster.Known(gateway)
 	request, err := json.Marshal(known)

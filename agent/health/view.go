@@ -37,7 +37,8 @@ func (r *Reports) view(ctx context.Context, hidesDevices bool) fleet.View {
 	if r.sinceCollected() > maxReportAge {
 		r.collect(ctx, r.status(), r.Interval())
 	}
-	now, self := time.Now(), &r.cfg.File.Gateway
+	now := time.Now()
+	self := &r.cfg.File.Gateway
 	reported := r.fleet.Gateways(now, self.Site)
 	for i := range reported {
 		g := &reported[i]

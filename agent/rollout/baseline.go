@@ -89,7 +89,8 @@ func (s *SiteConfig) commitBlocker(ctx context.Context, site *configdata.Site, d
 		return strings.Join(missing, ", ") + " did not run it", false
 	}
 	if s.health == nil || s.healthRevision != d.Revision {
-		s.health, s.healthRevision = &HealthCheck{Before: s.baseline(d.Revision)}, d.Revision
+		s.health = &HealthCheck{Before: s.baseline(d.Revision)}
+		s.healthRevision = d.Revision
 		if d.Derived != nil { // even with --force, since there is no other way to fix a change made via the upstream
 			s.health.Before.ReadsCommands = true
 		}

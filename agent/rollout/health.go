@@ -122,7 +122,8 @@ type counters struct {
 // holds the status of each gateway that responded, and linger is uplink.linger. Call it repeatedly once the
 // change is in effect.
 func (h *HealthCheck) Missing(now time.Time, documents []*api.Document, linger time.Duration) string {
-	site, before := siteState(documents), &h.Before
+	site := siteState(documents)
+	before := &h.Before
 	h.watching = false
 	if h.started.IsZero() {
 		h.started = now
@@ -390,7 +391,9 @@ func (s siteState) partitions() map[metadata.PartitionID]partition {
 			}
 			one.end = max(one.end, p.HighWatermark)
 			if d.Drains(p) {
-				one.cursor, one.state, one.reason = p.Cursor, cmp.Or(p.State, status.DrainOff), p.Reason
+				one.cursor = p.Cursor
+				one.state = cmp.Or(p.State, status.DrainOff)
+				one.reason = p.Reason
 			}
 			all[id] = one
 		}
@@ -403,7 +406,8 @@ func (s siteState) partitions() map[metadata.PartitionID]partition {
 func (s siteState) grownSince(earlier map[metadata.PartitionID]partition) (stored, drained bool) {
 	for id, p := range s.partitions() {
 		if p.clientWritten && p.end > earlier[id].end {
-			stored, drained = true, drained || p.drained
+			stored = true
+			drained = drained || p.drained
 		}
 	}
 	return stored, drained

@@ -274,10 +274,12 @@ func (s *SiteConfig) missing() string {
 
 // followRollout ends the local rollout once it is committed, canceled or timed out.
 func (s *SiteConfig) followRollout(site *configdata.Site, state *configdata.State) error {
-	candidate, missing := state.Candidate, s.missing()
+	candidate := state.Candidate
+	missing := s.missing()
 	switch {
 	case site.IsCommitted(candidate) && missing == "":
-		s.altered, s.committedAt = slices.Concat(slices.Collect(maps.Keys(siteconfig.Streams(state.Current))), slices.Collect(maps.Keys(siteconfig.Streams(candidate)))), time.Now()
+		s.altered = slices.Concat(slices.Collect(maps.Keys(siteconfig.Streams(state.Current))), slices.Collect(maps.Keys(siteconfig.Streams(candidate))))
+		s.committedAt = time.Now()
 		s.altering.Store(true)
 		s.gateway.Logger.Info("the site config is committed", "revision", candidate.Revision)
 		return s.dir.Commit(site.Committed)
@@ -346,7 +348,8 @@ func (s *SiteConfig) prepare(ctx context.Context, site *configdata.Site, d *conf
 		return err
 	}
 	s.gateway.Logger.Info("rolling out a new site config", "revision", d.Revision, "restart", needsRestart, "timeout", d.Timeout.String())
-	s.started, s.settle = time.Now(), 0
+	s.started = time.Now()
+	s.settle = 0
 	return s.apply(needsRestart)
 }
 
@@ -356,7 +359,8 @@ func (s *SiteConfig) report(ctx context.Context, r configdata.Report) error {
 		return nil // no operator has ever used the site config
 	}
 	if current := s.dir.State().Current; current != nil {
-		r.CurrentSite, r.CurrentRevision = current.Site, current.Revision
+		r.CurrentSite = current.Site
+		r.CurrentRevision = current.Revision
 	}
 	value, err := json.Marshal(r)
 	if err != nil {

@@ -55,7 +55,9 @@ func (s *SiteConfig) handleChangeRequest(ctx context.Context, sealed []byte) ([]
 	if err != nil {
 		return nil, err
 	}
-	record.Who, record.Result, record.Details = "operator "+by.Label(), audit.Failed, auditDetails{Revision: o.Revision, Force: o.Force}
+	record.Who = "operator " + by.Label()
+	record.Result = audit.Failed
+	record.Details = auditDetails{Revision: o.Revision, Force: o.Force}
 	s.proposeMu.Lock()
 	defer s.proposeMu.Unlock()
 	s.table.AwaitInSync(ctx)

@@ -82,7 +82,8 @@ func (s *Servers) CreateStream(ctx context.Context, c metadata.StreamConfig, use
 	if err := s.config.CheckStreamTopic(c); err != nil {
 		return fmt.Errorf("%w: the stream %q %w", metadata.ErrNotAllowed, c.Name, err)
 	}
-	c.FirstTarget, c.FromClient = s.config.FirstTarget(&c), true
+	c.FirstTarget = s.config.FirstTarget(&c)
+	c.FromClient = true
 	if _, err := s.Site.Submit(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}}); err != nil {
 		return err
 	}

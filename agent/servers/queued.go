@@ -24,7 +24,8 @@ func (s *Servers) NeededFrom(ctx context.Context, log *segstore.Log) int64 {
 	if err != nil {
 		return 0
 	}
-	positions, end := sessionPositions(sessions, log.Partition()), log.HighWatermark()
+	positions := sessionPositions(sessions, log.Partition())
+	end := log.HighWatermark()
 	needed := end
 	for _, position := range positions {
 		needed = min(needed, max(position, log.StartOffset()))

@@ -36,7 +36,9 @@ func (s *Servers) mqttStatus(server *mqtt.Server) api.MQTT {
 	for i, addr := range server.Addrs() {
 		out.Listeners = append(out.Listeners, api.Listener{Address: addr.String(), Anonymous: s.config.MQTT.Listeners[i].Anonymous, Clients: clients[addr.String()]})
 	}
-	out.Clients, out.Problems, out.RejectedStored = int64(server.Connections()), server.Problems(), s.Rejected.Count()
+	out.Clients = int64(server.Connections())
+	out.Problems = server.Problems()
+	out.RejectedStored = s.Rejected.Count()
 	if s.config.Kafka.Address != "" {
 		out.Problems = append(out.Problems, s.kafka.Warnings()...)
 	}

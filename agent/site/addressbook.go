@@ -100,7 +100,8 @@ func (s *ReplicatedSite) maintainAddressBook(ctx context.Context) error {
 
 // updateAddressBook adds reachable gateways, drops removed ones, and writes the file if anything has changed.
 func (s *ReplicatedSite) updateAddressBook() {
-	before, image := s.addressBook.Load(), s.Image()
+	before := s.addressBook.Load()
+	image := s.Image()
 	next := AddressBook{Key: s.fingerprint, Gateways: map[string]string{}}
 	if s.IsOutside() {
 		next.Expect = before.Expect

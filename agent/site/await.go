@@ -49,7 +49,8 @@ func (s *ReplicatedSite) awaitStreams(ctx context.Context) error {
 	defer tick.Stop()
 	logged := false
 	for {
-		missing, removed := s.missingStream(), s.removal.isRemoved()
+		missing := s.missingStream()
+		removed := s.removal.isRemoved()
 		if missing == "" && !removed {
 			return nil
 		}

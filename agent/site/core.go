@@ -48,7 +48,10 @@ func newCore(c Config) *Core {
 // openReplicas creates the replica manager and the logs that readers use. The caller sets the fields of r
 // that concern other gateways.
 func (s *Core) openReplicas(r replica.Config) {
-	r.Store, r.Controller, r.EffectiveConfig, r.Logger = s.store, s.Quorum, s.EffectiveConfig, s.log
+	r.Store = s.store
+	r.Controller = s.Quorum
+	r.EffectiveConfig = s.EffectiveConfig
+	r.Logger = s.log
 	s.Replicas = replica.NewManager(r)
 	s.Logs = sitelog.New(sitelog.Config{Replicas: s.Replicas, Peers: r.Peers, Logger: s.log})
 }

@@ -99,7 +99,8 @@ func (d *Dir) claimLogsStandalone() error {
 	if err := d.startNewLogs(&o); err != nil {
 		return err
 	}
-	o.IsSite, o.Site = false, ""
+	o.IsSite = false
+	o.Site = ""
 	return o.save(state)
 }
 
@@ -180,7 +181,9 @@ func (d *Dir) forgetPreviousName() error {
 
 // claimLogs orphans any logs that don't belong to the site.
 func (s *ReplicatedSite) claimLogs() (err error) {
-	state, id, name := s.store.State(), s.ID(), s.name
+	state := s.store.State()
+	id := s.ID()
+	name := s.name
 	if s.owner, err = loadOwner(state); err != nil {
 		return err
 	}
@@ -193,12 +196,15 @@ func (s *ReplicatedSite) claimLogs() (err error) {
 	wasRemoved := id == "" && len(state.Get(removedKey)) > 0 // the site has moved on without records that only this gateway has
 	switch {
 	case o.IsSite && o.Site == "" && id != "": // the site was recovered
-		o.Site, o.Gateway = id, name
+		o.Site = id
+		o.Gateway = name
 	case !o.IsSite || o.Gateway != name || wasRemoved:
 		if err := s.cfg.startNewLogs(o); err != nil {
 			return err
 		}
-		o.IsSite, o.Site, o.Gateway = true, "", name
+		o.IsSite = true
+		o.Site = ""
+		o.Gateway = name
 	default:
 		return nil
 	}

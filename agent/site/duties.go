@@ -292,7 +292,9 @@ func (s *ReplicatedSite) register(ctx context.Context) error {
 	if err := s.repairLost(); err != nil {
 		return err
 	}
-	want.node, want.incarnation, want.at = result.Node, result.Incarnation, time.Now()
+	want.node = result.Node
+	want.incarnation = result.Incarnation
+	want.at = time.Now()
 	s.mu.Lock()
 	s.registered = want
 	s.mu.Unlock()
@@ -381,12 +383,21 @@ func (s *ReplicatedSite) gossipUpdate() func(*gossip.Meta) {
 	deadLetters := s.uplink.DeadLettered()
 	free, _ := vfs.OS.Free(s.config.Gateway.Data) // 0 if unknown
 	free = free >> diskFreeShift << diskFreeShift
-	stats, fails := s.store.Stats(), s.store.WritesFail()
+	stats := s.store.Stats()
+	fails := s.store.WritesFail()
 	flush := int(max(stats.FlushSeconds, s.raft.FlushTime().Seconds()))
-	formed, noMajority := s.ID(), s.CheckMajority() != nil
+	formed := s.ID()
+	noMajority := s.CheckMajority() != nil
 	return func(m *gossip.Meta) {
-		m.DrainStopped, m.NoMajority, m.HasDeadLetters = isStopped, noMajority, deadLetters > 0
-		m.SiteID, m.Incarnation, m.Uplink, m.DiskFree, m.DiskFailed, m.FlushSeconds = formed, incarnation, uplink, free, fails, flush
+		m.DrainStopped = isStopped
+		m.NoMajority = noMajority
+		m.HasDeadLetters = deadLetters > 0
+		m.SiteID = formed
+		m.Incarnation = incarnation
+		m.Uplink = uplink
+		m.DiskFree = free
+		m.DiskFailed = fails
+		m.FlushSeconds = flush
 	}
 }
 

@@ -77,7 +77,8 @@ func (s *ReplicatedSite) electUnclean(ctx context.Context, id metadata.Partition
 	if to == metadata.NoNode {
 		to = best
 	}
-	response.Leader, response.Reason = image.NameOf(to), describeEnds(p, image, ends, best)
+	response.Leader = image.NameOf(to)
+	response.Reason = describeEnds(p, image, ends, best)
 	if self, _ := s.Replicas.Self(); to == self && s.store.Log(id) != nil && len(candidates) == 0 {
 		ends[self] = metadata.LogEnd{Offset: s.store.Log(id).EndOffset()} // from an earlier replica
 	}

@@ -49,7 +49,8 @@ func (s *ReplicatedSite) isFull(id metadata.PartitionID) bool {
 	if isFull(p.Leader) {
 		return true
 	}
-	full, usable := 0, 0
+	full := 0
+	usable := 0
 	for _, n := range p.Replicas {
 		switch {
 		case isFull(n):

@@ -31,13 +31,18 @@ type joinState struct {
 // joinState returns nil if the gateway is registered, or was removed.
 func (s *ReplicatedSite) joinState(q quorum.Status) *joinState {
 	s.mu.Lock()
-	registerErr, incarnation := s.registerErr, s.registered.incarnation
+	registerErr := s.registerErr
+	incarnation := s.registered.incarnation
 	s.mu.Unlock()
 	if s.removal.isRemoved() || incarnation > 0 && registerErr == nil {
 		return nil
 	}
 	j := &joinState{registerErr: registerErr, site: q.Site, forming: q.Forming, leader: q.Leader, seesLeader: s.seesLeader(), siteAddress: s.Address, gossip: s.config.Site.Gossip}
-	j.reachable, j.expect, j.search, j.advertised, j.remembered = s.numReachable(), s.expect(), s.Gossip.DiscoveryStatus(), s.Gossip.Addr(), s.addressBook.Load().addresses()
+	j.reachable = s.numReachable()
+	j.expect = s.expect()
+	j.search = s.Gossip.DiscoveryStatus()
+	j.advertised = s.Gossip.Addr()
+	j.remembered = s.addressBook.Load().addresses()
 	j.noMajority = true
 	for _, m := range s.Gossip.Members() {
 		if m.State == gossip.Alive && m.Meta.SiteID != "" && m.Name != s.name {

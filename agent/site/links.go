@@ -47,7 +47,10 @@ func (s *ReplicatedSite) reportLinks(ctx context.Context) error {
 			}
 		}
 		s.reached.Store(&reached)
-		if err := s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.Unreachable, m.DropsLargePackets = unreached, dropsLarge }); err != nil {
+		if err := s.Gossip.UpdateMeta(func(m *gossip.Meta) {
+			m.Unreachable = unreached
+			m.DropsLargePackets = dropsLarge
+		}); err != nil {
 			s.log.Warn("broken links can't be reported to the site", "unreachable", unreached, "error", err)
 		}
 	}
@@ -83,7 +86,8 @@ func (s *ReplicatedSite) presentMembers() []gossip.Member {
 // are waiting for, and those at either end of a link that any gateway reports as faulty. A healthy site sends
 // no probes.
 func (s *ReplicatedSite) membersToProbe() []gossip.Member {
-	present, image := s.presentMembers(), s.Image()
+	present := s.presentMembers()
+	image := s.Image()
 	var names []string
 	for _, p := range s.Forward.Status().Partitions {
 		if state := image.Partition(p.Partition); state != nil {
@@ -116,7 +120,9 @@ func (s *ReplicatedSite) reportStalls(ctx context.Context) error {
 	for {
 		stalls := s.Replicas.IsUnfitToLead(s.config.Internal.RebalanceAfter) || s.raft.FlushStalls()
 		_ = s.Gossip.UpdateMeta(func(m *gossip.Meta) { // errors are logged by run
-			m.FlushStalls, m.RaftFailing, m.FullLanes = stalls, s.raft.IsStuck(), s.store.FullLanes()
+			m.FlushStalls = stalls
+			m.RaftFailing = s.raft.IsStuck()
+			m.FullLanes = s.store.FullLanes()
 			m.DiskLow = s.cfg.DiskQuota.IsLow()
 		})
 		s.updateFullDisks()

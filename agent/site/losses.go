@@ -29,7 +29,8 @@ func (s *ReplicatedSite) ownLosses() (all []metadata.Loss) {
 	isDamaged := false
 	for _, l := range s.store.Losses() {
 		if !l.Dismissed && !l.Suspected {
-			isDamaged, damaged.Records = true, damaged.Records+l.Records
+			isDamaged = true
+			damaged.Records = damaged.Records + l.Records
 		}
 	}
 	for _, log := range s.store.Logs() {
@@ -106,8 +107,10 @@ func (s *ReplicatedSite) reportLosses(ctx context.Context) error {
 // reportLosses then reports any that remain. A lower count alone is no evidence: the disk may have lost its list.
 func (s *ReplicatedSite) withdrawLoss(ctx context.Context) {
 	isOwn := func(l metadata.Loss) bool { return l.Cause == metadata.LossDamaged && l.Store == diskID(s.store) }
-	known, own := s.Image().Losses, s.ownLosses()
-	i, k := slices.IndexFunc(known, isOwn), slices.IndexFunc(own, isOwn)
+	known := s.Image().Losses
+	own := s.ownLosses()
+	i := slices.IndexFunc(known, isOwn)
+	k := slices.IndexFunc(own, isOwn)
 	if i < 0 || !s.store.HasWithdrawnLoss() {
 		return
 	}
@@ -140,7 +143,8 @@ func UnadoptedBacklog(store *segstore.Store, image *metadata.Image) (records int
 // updates.
 func (s *ReplicatedSite) reportUnreplicated(ctx context.Context, isRecent bool) bool {
 	node, incarnation := s.Registration()
-	records, known := s.unreplicated(), s.Quorum.Image().Members[node].Unreplicated
+	records := s.unreplicated()
+	known := s.Quorum.Image().Members[node].Unreplicated
 	switch {
 	case incarnation == 0 || records == known:
 		return false

@@ -104,10 +104,12 @@ func (s *Partitions) describePartitions(d *api.Document, image *metadata.Image) 
 			p.MinInsync = controller.MinInsync(image.Streams[stream.Name].Config, state.Settled())
 		}
 		if by, _, epoch := image.Drainer(id); by != metadata.NoNode && !stream.SiteOnly {
-			p.Drainer, p.DrainEpoch = image.NameOf(by), epoch
+			p.Drainer = image.NameOf(by)
+			p.DrainEpoch = epoch
 		}
 		if p.State == "" && !stream.SiteOnly && drain.IsPaused(image.Drains[id].Cursor) { // paused on another gateway
-			p.State, p.Paused = status.DrainPaused, true
+			p.State = status.DrainPaused
+			p.Paused = true
 		}
 		if v, ok := views[id]; ok {
 			s.describeView(p, &v, image)
@@ -163,12 +165,17 @@ func (s *Partitions) describeView(p *api.Partition, v *replica.View, image *meta
 	if v.Role != replica.RoleIdle {
 		r.Role = v.Role.String()
 	}
-	r.MaybeAcked, r.Diverged = v.MaybeAcked, v.Diverged
-	r.Truncated, r.FetchError, r.MissingRecords, r.Stopped = v.Truncated, v.FetchError, v.Starved, v.Broken
+	r.MaybeAcked = v.MaybeAcked
+	r.Diverged = v.Diverged
+	r.Truncated = v.Truncated
+	r.FetchError = v.FetchError
+	r.MissingRecords = v.Starved
+	r.Stopped = v.Broken
 	for _, f := range v.Followers {
 		one := api.Follower{Name: image.NameOf(f.Node), Lag: f.Lag, LagIsBound: f.LagIsBound, CaughtUp: -1}
 		if f.Incarnation < image.Incarnation(f.Node) { // it has restarted, perhaps with an empty disk
-			one.Lag, one.LagIsBound = -1, false
+			one.Lag = -1
+			one.LagIsBound = false
 		}
 		if f.CaughtUp > 0 {
 			one.CaughtUp = max(0, s.Replicas.Since(f.CaughtUp).Seconds())

@@ -152,7 +152,8 @@ func (s *ReplicatedSite) findAddresses(keys []sitekey.Key) (host string, err err
 	c := s.config
 	book := loadAddressBook(c.Gateway.Data, keys)
 	s.addressBook.Store(&book)
-	s.fingerprint, s.firstExpect = keys[0].Fingerprint(), book.Expect
+	s.fingerprint = keys[0].Fingerprint()
+	s.firstExpect = book.Expect
 	if host, s.choice, err = Host(c); err != nil {
 		return "", err
 	}
@@ -180,7 +181,8 @@ func (s *ReplicatedSite) openQuorum(profile quorum.Profile) (err error) {
 	}); err != nil {
 		return err
 	}
-	s.Quorum, s.lastStop = s.raft, s.raft.Hint()
+	s.Quorum = s.raft
+	s.lastStop = s.raft.Hint()
 	if err := s.claimLogs(); err != nil {
 		return err
 	}
@@ -216,7 +218,9 @@ func profiles(c *config.Config, host string) (gossip.Profile, quorum.Profile) {
 	override(&g.ProbeInterval, c.Internal.ProbeInterval)
 	override(&g.ProbeTimeout, c.Internal.ProbeTimeout)
 	if t := c.Internal.RaftHeartbeat; t > 0 {
-		q.Heartbeat, q.Election, q.Lease = t, t, t
+		q.Heartbeat = t
+		q.Election = t
+		q.Lease = t
 	}
 	return g, q
 }

@@ -18,7 +18,8 @@ import (
 // port.
 func (s *ReplicatedSite) HandleRequests(server *admin.Server) {
 	operators := &operator.Authenticator{Keys: s.config.Site.OperatorKeys(), File: filepath.Join(s.config.Gateway.Data, "operator")}
-	server.Remote, server.AdmitOperator = s.Port.Listener(api.Protocol), operators.Admit
+	server.Remote = s.Port.Listener(api.Protocol)
+	server.AdmitOperator = operators.Admit
 	server.Identify = operators.Identify
 	api.Evacuate.Handle(server, s.Evacuate)
 	api.RemoveMember.Handle(server, s.RemoveMember)

@@ -19,8 +19,12 @@ func (s *ReplicatedSite) Describe(d *api.Document, addStreams func(*api.Document
 	addStreams(d)
 	image := s.Image()
 	d.Site = s.status(image)
-	d.Site.HealthScore, d.Site.NameConflict, d.Site.KeyMismatch = s.Gossip.HealthScore(), s.nameConflict(), s.Gossip.KeyMismatches()
-	d.Site.ConfigDiffs, d.Site.ReplicaStats, d.Site.ReplicaError = s.configDiffs(), s.Replicas.Stats(), s.lastReplicaError()
+	d.Site.HealthScore = s.Gossip.HealthScore()
+	d.Site.NameConflict = s.nameConflict()
+	d.Site.KeyMismatch = s.Gossip.KeyMismatches()
+	d.Site.ConfigDiffs = s.configDiffs()
+	d.Site.ReplicaStats = s.Replicas.Stats()
+	d.Site.ReplicaError = s.lastReplicaError()
 	d.Site.Resent = f.Resent
 	d.Site.Repairing = s.repairing(image)
 	if err := s.Gossip.DiscoveryStatus().Err; err != nil {
@@ -100,13 +104,17 @@ func (s *ReplicatedSite) members(image *metadata.Image, q quorum.Status) []api.M
 			m = &api.Member{Name: g.Name}
 			byName[g.Name] = m
 		}
-		m.State, m.Since, m.Meta = g.State.String(), g.Since, g.Meta
-		m.RoundTripSeconds, m.UDPBlocked = g.RoundTrip.Seconds(), g.UDPBlocked
+		m.State = g.State.String()
+		m.Since = g.Since
+		m.Meta = g.Meta
+		m.RoundTripSeconds = g.RoundTrip.Seconds()
+		m.UDPBlocked = g.UDPBlocked
 	}
 	all := make([]api.Member, 0, len(byName))
 	for _, m := range byName {
 		m.Self = m.Name == s.name
-		m.Voter, m.QuorumLeader = slices.Contains(q.Voters, m.Name), m.Name == q.Leader
+		m.Voter = slices.Contains(q.Voters, m.Name)
+		m.QuorumLeader = m.Name == q.Leader
 		all = append(all, *m)
 	}
 	slices.SortFunc(all, func(a, b api.Member) int { return cmp.Compare(a.Name, b.Name) })
@@ -115,7 +123,8 @@ func (s *ReplicatedSite) members(image *metadata.Image, q quorum.Status) []api.M
 
 // countReplicas returns the numbers of leaders and of replicas on each gateway.
 func countReplicas(image *metadata.Image) (leaders, replicas map[metadata.NodeID]int) {
-	leaders, replicas = map[metadata.NodeID]int{}, map[metadata.NodeID]int{}
+	leaders = map[metadata.NodeID]int{}
+	replicas = map[metadata.NodeID]int{}
 	for _, st := range image.Streams {
 		for i := range st.Partitions {
 			leaders[st.Partitions[i].Leader]++

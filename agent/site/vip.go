@@ -165,7 +165,8 @@ func (f *fitnessInputs) unreachedLeader() string {
 
 // vipStatus returns the state of the virtual IP, or nil if this gateway knows of none.
 func (s *ReplicatedSite) vipStatus() *vip.Status {
-	status, prefix := s.VIP.Status(), s.config.Site.VIP()
+	status := s.VIP.Status()
+	prefix := s.config.Site.VIP()
 	if !prefix.IsValid() {
 		return status
 	}

@@ -47,8 +47,11 @@ func (l *Rejected) ensureStream() error {
 	}
 	c := metadata.DefaultStreamConfig(metadata.RejectedStream)
 	c.Lane = metadata.Lanes[len(metadata.Lanes)-1] // this lane's segments hold no records that must be kept
-	c.SiteOnly, c.WhenFull, c.DropUndrained = true, metadata.DropOldest, true
-	c.RetentionTime, c.RetentionBytes = 90*24*time.Hour, RejectedBytes
+	c.SiteOnly = true
+	c.WhenFull = metadata.DropOldest
+	c.DropUndrained = true
+	c.RetentionTime = 90 * 24 * time.Hour
+	c.RetentionBytes = RejectedBytes
 	err := l.store.PutStream(c)
 	switch {
 	case err == nil:

@@ -123,7 +123,8 @@ func (r *Retained) storeSeed(ctx context.Context, seed *Seed, path string) error
 	if err := r.table.AwaitEnd(ctx); err != nil {
 		return err
 	}
-	messages, router := seed.messages(), r.routes.Router()
+	messages := seed.messages()
+	router := r.routes.Router()
 	for _, m := range messages {
 		m.Partition = router.PartitionOf(m.Topic) // none if no route matches
 	}

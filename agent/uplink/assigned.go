@@ -87,7 +87,8 @@ func (c *Cursors) reconcile(image *metadata.Image, assigned map[metadata.Partiti
 		}
 	}
 	for p, epochs := range assigned {
-		d, log := c.drains[p], c.cfg.Store.Log(p)
+		d := c.drains[p]
+		log := c.cfg.Store.Log(p)
 		if d == nil {
 			d = &activeDrain{drainEpochs: epochs, from: now}
 			if isHandedOver(image.Drains[p], epochs) {
@@ -96,7 +97,9 @@ func (c *Cursors) reconcile(image *metadata.Image, assigned map[metadata.Partiti
 			c.drains[p] = d
 		}
 		if log != nil && !d.started && !now.Before(d.from) {
-			d.started, d.seq, d.first = true, image.Drains[p].Seq, isFromEarlierGeneration(image.Drains[p], epochs.leader)
+			d.started = true
+			d.seq = image.Drains[p].Seq
+			d.first = isFromEarlierGeneration(image.Drains[p], epochs.leader)
 			if metadata.IsAdopted(p.Stream) {
 				d.adopted = log
 			}

@@ -44,7 +44,8 @@ func Try(ctx context.Context, c *config.Config) (preflight.Report, error) {
 	if err != nil {
 		return preflight.Report{}, err
 	}
-	site, viaProxy := o.config.Gateway.Site, o.network.Proxy != nil
+	site := o.config.Gateway.Site
+	viaProxy := o.network.Proxy != nil
 	liveFirst := o.config.Uplink.Order == config.OrderLiveFirst
 	commands := o.config.Downlink.TopicOf(site)
 	switch sink := sink.(type) {

@@ -140,9 +140,11 @@ func (c *Cursors) Put(key string, value []byte) {
 	}
 	if d := c.drains[p]; err == nil && d != nil {
 		d.seq++
-		d.latest, d.latestSeq = value, d.seq
+		d.latest = value
+		d.latestSeq = d.seq
 		if d.first {
-			d.first, c.due = false, c.lastPut // write it immediately: gateways that leave the site need it
+			d.first = false
+			c.due = c.lastPut // write it immediately: gateways that leave the site need it
 		}
 		if d.adopted != nil && (d.backlog(value) == 0) != (c.cfg.Quorum.Image().Drains[p].Backlog == 0) {
 			c.due = c.lastPut // newer records are waiting for these, on other gateways too
@@ -155,7 +157,8 @@ func (c *Cursors) Put(key string, value []byte) {
 func (c *Cursors) notePut(now time.Time) {
 	c.lastPut = now
 	if commits := c.cfg.Store.Commits(); commits != c.commits || c.firstPut.IsZero() {
-		c.commits, c.firstPut = commits, now
+		c.commits = commits
+		c.firstPut = now
 	}
 	if now.Sub(c.firstPut) >= minCursorInterval {
 		c.due = now
@@ -232,7 +235,8 @@ func (c *Cursors) shouldWrite(now time.Time) bool {
 	defer c.mu.Unlock()
 	switch {
 	case !c.hasUnwritten():
-		c.due, c.firstPut = now.Add(cursorInterval), time.Time{}
+		c.due = now.Add(cursorInterval)
+		c.firstPut = time.Time{}
 		return false
 	case now.Sub(c.lastPut) >= c.quietTime(now):
 		c.repaidAt = now.Add(max(0, c.repaidAt.Sub(now)) + cursorInterval)
@@ -241,8 +245,10 @@ func (c *Cursors) shouldWrite(now time.Time) bool {
 	default:
 		return false
 	}
-	c.due, c.firstPut = now.Add(cursorInterval), time.Time{}
-	c.lastWrite, c.drained = now, 0
+	c.due = now.Add(cursorInterval)
+	c.firstPut = time.Time{}
+	c.lastWrite = now
+	c.drained = 0
 	return true
 }
 
@@ -337,7 +343,8 @@ func (c *Cursors) unwritten() (changes [][]metadata.PutDrain) {
 		}
 		n := len(d.latest) + len(p.Stream) + putBytesExtra
 		if size += n; size > maxPutBytes || len(changes[len(changes)-1]) == metadata.MaxDrains {
-			changes, size = append(changes, nil), n
+			changes = append(changes, nil)
+			size = n
 		}
 		last := &changes[len(changes)-1]
 		*last = append(*last, d.change(p, d.latest, d.latestSeq))

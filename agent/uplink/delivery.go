@@ -26,7 +26,8 @@ func (o *Upstream) deletedDeadLetters() int64 {
 func (o *Upstream) delivery(d *api.Document, now time.Time) api.Delivery {
 	out := api.Delivery{HasDeadLetters: d.DLQ != nil, DeletedDeadLetters: o.deletedDeadLetters()}
 	out.Members = len(o.site.SharedImage().Members)
-	upTo, bytes := now, 0
+	upTo := now
+	bytes := 0
 	for _, log := range o.store.Logs() {
 		isDrained := o.isForUpstream(log)
 		if log.EndOffset() == 0 || metadata.IsTable(log.Partition().Stream) {
@@ -56,10 +57,12 @@ func (o *Upstream) delivery(d *api.Document, now time.Time) api.Delivery {
 
 // keepRestOnSite completes the ledger of a log that is no longer drained, and now ends at end.
 func keepRestOnSite(l *status.Ledger, end int64) {
-	l.Destinations[len(l.Destinations)-1].To, l.Stale = l.Drained, false
+	l.Destinations[len(l.Destinations)-1].To = l.Drained
+	l.Stale = false
 	if l.Drained < end {
 		l.Omissions = append(l.Omissions, status.Omission{Reason: status.OmittedSiteOnly, From: l.Drained, To: end, Records: end - l.Drained})
-		l.Drained, l.Last = end, time.Time{}
+		l.Drained = end
+		l.Last = time.Time{}
 	}
 }
 
@@ -83,7 +86,8 @@ func (o *Upstream) oldestUndrained(log *segstore.Log, now time.Time) time.Time {
 // before the drain has noted them.
 func (o *Upstream) ledger(log *segstore.Log, cluster string) (status.Ledger, bool) {
 	p := log.Partition()
-	drained, isDrainer := int64(0), false
+	drained := int64(0)
+	isDrainer := false
 	if o.Drain != nil {
 		drained, isDrainer = o.Drain.Cursor(p)
 	}
@@ -95,7 +99,8 @@ func (o *Upstream) ledger(log *segstore.Log, cluster string) (status.Ledger, boo
 		drained, _ = drain.DrainedOffset(checkpoint, log)   // drain.Ledger fails likewise
 	}
 	l, ok := drain.Ledger(checkpoint, log, max(0, drained))
-	l.Orphaned, l.Stale = metadata.IsOrphan(p.Stream), !isDrainer && log.Released() > l.Drained
+	l.Orphaned = metadata.IsOrphan(p.Stream)
+	l.Stale = !isDrainer && log.Released() > l.Drained
 	l.Last = o.timeBefore(log, l.Drained)
 	l.Destinations = slices.DeleteFunc(l.Destinations, func(d status.Destination) bool { return cluster != "" && d.Cluster != cluster })
 	if n := len(l.Destinations); n > 0 && o.Retirer.IsUndeclaredHere(p.Stream) {

@@ -53,7 +53,8 @@ type dlq struct {
 // does not stop the gateway; the error is shown in the status instead.
 func openDLQ(journal segstore.Config) *dlq {
 	q := &dlq{cfg: journal, wakeUp: make(chan struct{}, 1), retrySem: make(chan struct{}, 1)}
-	q.cfg.Dir, q.cfg.MaxBytes = filepath.Join(journal.Dir, dlqDir), maxDLQDiskBytes
+	q.cfg.Dir = filepath.Join(journal.Dir, dlqDir)
+	q.cfg.MaxBytes = maxDLQDiskBytes
 	q.cfg.Logger = journal.Logger.With("stream", metadata.DLQStream)
 	if _, err := journal.FS.List(q.cfg.Dir); !errors.Is(err, fs.ErrNotExist) {
 		q.failure = q.open()
@@ -79,7 +80,8 @@ func (q *dlq) open() error {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { _ = store.Run(ctx) }) // returns when ctx is canceled
-	q.store, q.stop = store, func() { cancel(); running.Wait() }
+	q.store = store
+	q.stop = func() { cancel(); running.Wait() }
 	return nil
 }
 
@@ -181,7 +183,8 @@ func (q *dlq) currentSets() []*rejectedSet {
 // setFor returns the rejectedSet of a partition, and creates it if necessary. Damaged batches have a set of their own.
 func (q *dlq) setFor(p metadata.PartitionID, damaged bool) (*rejectedSet, error) {
 	c := metadata.DefaultStreamConfig(setName(p, damaged))
-	c.Partitions, c.RetentionTime = 2, 0
+	c.Partitions = 2
+	c.RetentionTime = 0
 	if err := q.store.PutStream(c); err != nil {
 		return nil, err
 	}

@@ -78,7 +78,8 @@ func (n *rejectionNote) sums() []api.Rejection {
 
 // note returns the note at an offset, or nil if it can't be read.
 func (s *rejectedSet) note(offset int64) *rejectionNote {
-	n, r := new(rejectionNote), recordAt(s.notes, offset)
+	n := new(rejectionNote)
+	r := recordAt(s.notes, offset)
 	if r == nil || msgpack.Unmarshal(r.Value, n) != nil {
 		return nil
 	}

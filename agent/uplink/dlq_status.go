@@ -42,7 +42,8 @@ func (q *dlq) status(running []status.PartitionDrain) *api.DLQ {
 			r := api.Retry{Partition: s.origin.String(), Records: records, State: status.DrainWaiting}
 			id := q.retryLog(s).id
 			if i := slices.IndexFunc(running, func(p status.PartitionDrain) bool { return p.Partition == id }); i >= 0 {
-				r.State, r.Error = running[i].State, running[i].Reason
+				r.State = running[i].State
+				r.Error = running[i].Reason
 			}
 			out.Retries = append(out.Retries, r)
 		}
@@ -70,7 +71,9 @@ func (s *rejectedSet) addReasons(out *api.DLQ) {
 	if n.Last.Before(out.Last) {
 		return
 	}
-	out.Last, out.Reason, out.Key = n.Last, human.OneLine(n.Detail), ""
+	out.Last = n.Last
+	out.Reason = human.OneLine(n.Detail)
+	out.Key = ""
 	if r := recordAt(s.records, n.Next-1); r != nil {
 		out.Key = string(r.Key)
 	}

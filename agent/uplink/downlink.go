@@ -50,7 +50,8 @@ func (o *Upstream) MayReadCommands() bool {
 	if o.Cursors.IsCutOff() || !o.drainsHere(metadata.PartitionID{Stream: metadata.ReceiptsStream}) {
 		return false
 	}
-	state, pacing := o.sink.Uplink().State, o.limiter.Status()
+	state := o.sink.Uplink().State
+	pacing := o.limiter.Status()
 	return state != status.UplinkDown && state != status.UplinkOff && !pacing.IsBudgetSpent()
 }
 

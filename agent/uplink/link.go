@@ -69,7 +69,9 @@ func (s *silence) markIfSilent(u *status.Uplink, link dialer.Link, now time.Time
 		return
 	}
 	if d, what := s.measure(u, link, now); d >= downAfter {
-		u.State, u.Since, u.LastError = status.UplinkDown, now.Add(-d), fmt.Sprintf("%s (silent for %s)", what, human.Age(d))
+		u.State = status.UplinkDown
+		u.Since = now.Add(-d)
+		u.LastError = fmt.Sprintf("%s (silent for %s)", what, human.Age(d))
 	}
 }
 
@@ -118,13 +120,16 @@ func (o *Upstream) traffic() (sent, received int64) {
 func (o *Upstream) addLink(u *status.Uplink) {
 	link := o.network.Link()
 	o.silence.markIfSilent(u, link, time.Now())
-	u.RoundTripSeconds, u.SaturatedBytesPerSecond = link.RoundTrip.Seconds(), o.load.saturatedRate()
+	u.RoundTripSeconds = link.RoundTrip.Seconds()
+	u.SaturatedBytesPerSecond = o.load.saturatedRate()
 	u.BytesPerMonth = o.load.bytesPerMonth()
 }
 
 // pollLink does the periodic work of the uplink.
 func (o *Upstream) pollLink() {
-	u, link, now := o.sink.Uplink(), o.network.Link(), time.Now()
+	u := o.sink.Uplink()
+	link := o.network.Link()
+	now := time.Now()
 	d, _ := o.silence.measure(&u, link, now)
 	if o.config.Uplink.Upstream() == config.UpstreamKafka {
 		o.checkKafkaLink(&u, link, d)
@@ -212,7 +217,8 @@ func (l *linkLoad) bytesPerMonth() int64 {
 func (l *linkLoad) saturatedRate() float64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	saturated, recent := 0, l.samples[max(0, len(l.samples)-loadSamples):]
+	saturated := 0
+	recent := l.samples[max(0, len(l.samples)-loadSamples):]
 	for _, s := range recent {
 		if s.saturated {
 			saturated++

@@ -240,7 +240,8 @@ func (o *Orphans) adoption(c metadata.StreamConfig) (*metadata.Adopt, error) {
 		if err != nil {
 			return nil, fmt.Errorf("%w: the cursor of %s: %w", metadata.ErrInvalid, log.Partition(), err)
 		}
-		a.Cursors, a.Backlogs = append(a.Cursors, cursor), append(a.Backlogs, backlog)
+		a.Cursors = append(a.Cursors, cursor)
+		a.Backlogs = append(a.Backlogs, backlog)
 		a.LeaderEpoch = max(a.LeaderEpoch, log.LastEpoch()+1)
 		size += len(cursor)
 	}
@@ -355,7 +356,8 @@ func (o *Orphans) older() (offering string, image *metadata.Image, pending []met
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if image := o.cfg.Quorum.Image(); image != o.image {
-		o.image, o.pending = image, nil
+		o.image = image
+		o.pending = nil
 		maps.DeleteFunc(o.stuckSince, func(id metadata.PartitionID, _ time.Time) bool { return image.Drains[id].Backlog == 0 })
 		for id, x := range image.Drains {
 			if x.Backlog > 0 {

@@ -47,7 +47,8 @@ func (p paceStore) save(m pace.State, durable bool) {
 // encodePace formats Day ("-" if it is empty), Used, UpAt as a Unix time (0 if it is zero), and ClockUnset in
 // seconds.
 func encodePace(m pace.State) string {
-	day, up := m.Day, int64(0)
+	day := m.Day
+	up := int64(0)
 	if day == "" {
 		day = "-"
 	}

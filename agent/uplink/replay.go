@@ -91,7 +91,8 @@ func (o *Upstream) planReplay(ctx context.Context, stream string) (*replayPlan, 
 		return nil, err
 	}
 	plan := &replayPlan{map[string][]metadata.PartitionID{}, map[string]status.ReplayableRange{}}
-	planned, failures := map[metadata.PartitionID]bool{}, map[string]error{}
+	planned := map[metadata.PartitionID]bool{}
+	failures := map[string]error{}
 	for _, reply := range o.queryReplayable(ctx, api.ReplayableQuery{Stream: stream}) {
 		failures[reply.Gateway] = reply.Err
 		for _, x := range reply.Response {

@@ -94,7 +94,8 @@ func (o *Upstream) PauseDrain(ctx context.Context, req api.PauseRequest) (respon
 			break
 		}
 		done, failed := o.pauseOnce(ctx, req, remaining, inDoubt)
-		response.Done, response.Failed = append(response.Done, done...), failed
+		response.Done = append(response.Done, done...)
+		response.Failed = failed
 		remaining = slices.DeleteFunc(remaining, func(p metadata.PartitionID) bool { return slices.Contains(done, p.String()) })
 		if !slices.ContainsFunc(failed, hasUplink) {
 			break // another attempt would not help
@@ -174,7 +175,8 @@ func (o *Upstream) pauseLocal(ctx context.Context, all []metadata.PartitionID, o
 		case o.Drain == nil && at.Gateway == o.config.Gateway.Name:
 			errs[i] = api.ErrNoUplink
 		}
-		at.Error, at.Code = errs[i].Error(), cmp.Or(fault.CodeOf(errs[i]), fault.OutcomeUnknown)
+		at.Error = errs[i].Error()
+		at.Code = cmp.Or(fault.CodeOf(errs[i]), fault.OutcomeUnknown)
 		failed = append(failed, at)
 	}
 	return done, failed
@@ -256,11 +258,13 @@ func (o *Upstream) pauseRemote(ctx context.Context, req api.PauseRequest, remain
 				continue
 			}
 			if r.Err != nil {
-				p.Error, p.Code = r.Err.Error(), cmp.Or(fault.CodeOf(r.Err), fault.Unavailable) // without a code, it was not sent
+				p.Error = r.Err.Error()
+				p.Code = cmp.Or(fault.CodeOf(r.Err), fault.Unavailable) // without a code, it was not sent
 			}
 			for _, failed := range r.Response.Failed {
 				if failed.Partition == p.Partition {
-					p.Error, p.Code = failed.Error, failed.Code
+					p.Error = failed.Error
+					p.Code = failed.Code
 				}
 			}
 			if slices.Contains(r.Response.Done, p.Partition) {

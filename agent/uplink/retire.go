@@ -102,7 +102,9 @@ func (r *Retirer) Image() *metadata.Image {
 // Poll expires the records of retired streams, up to the offset that neededFrom returns for each log. A stream with
 // drain = false keeps its retention, since the site has the only copy. Call Poll every few seconds, from one goroutine.
 func (r *Retirer) Poll(neededFrom func(*segstore.Log) int64) {
-	image, before, since := r.cfg.Site.Image(), *r.since.Load(), map[string]time.Time{}
+	image := r.cfg.Site.Image()
+	before := *r.since.Load()
+	since := map[string]time.Time{}
 	for name := range image.Streams {
 		if r.IsRetired(name) {
 			since[name] = cmp.Or(before[name], time.Now())

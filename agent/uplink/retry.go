@@ -101,7 +101,8 @@ func (o *Upstream) advanceRetries() {
 // advanceRetry adds a set to the drain, or deletes it once all of its records have been sent. The set of a
 // paused partition waits.
 func (o *Upstream) advanceRetry(s *rejectedSet) error {
-	q, state := o.dlq, o.store.State()
+	q := o.dlq
+	state := o.store.State()
 	log := q.retryLog(s)
 	key := drain.StateKey(log.id)
 	if drain.IsPaused(o.Cursors.Get(drain.StateKey(s.origin))) { // perhaps on another gateway

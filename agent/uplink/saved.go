@@ -16,7 +16,8 @@ import (
 // seed, so a new seed is made durable immediately. before is the image from the previous call, or an empty
 // image; unchanged partitions are skipped.
 func SaveCursors(store *segstore.Store, gateway string, before, image *metadata.Image) error {
-	state, hasNewSeed := store.State(), false
+	state := store.State()
+	hasNewSeed := false
 	self, _ := image.Member(gateway)
 	for _, log := range store.Logs() {
 		p := log.Partition()
@@ -24,7 +25,8 @@ func SaveCursors(store *segstore.Store, gateway string, before, image *metadata.
 		if partition == nil {
 			continue
 		}
-		key, drained := drain.StateKey(p), image.Drains[p]
+		key := drain.StateKey(p)
+		drained := image.Drains[p]
 		saved := len(state.Get(key)) > 0
 		if saved && isUnchanged(before, image, p) {
 			continue
@@ -56,7 +58,9 @@ func SaveCursors(store *segstore.Store, gateway string, before, image *metadata.
 // isUnchanged reports whether a partition has the same state and cursor in both images. The partition must
 // exist in image.
 func isUnchanged(before, image *metadata.Image, p metadata.PartitionID) bool {
-	was, a, b := before.Partition(p), before.Drains[p], image.Drains[p]
+	was := before.Partition(p)
+	a := before.Drains[p]
+	b := image.Drains[p]
 	sameState := was != nil && was.PartitionEpoch == image.Partition(p).PartitionEpoch && before.Streams[p.Stream].ID == image.Streams[p.Stream].ID
 	return sameState && a.LeaderEpoch == b.LeaderEpoch && bytes.Equal(a.Cursor, b.Cursor)
 }

@@ -124,7 +124,8 @@ func (o *Upstream) newMQTTSink() (drain.Sink, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.Password, c.TLS = creds.Password, creds.TLS
+	c.Password = creds.Password
+	c.TLS = creds.TLS
 	return mqttsink.New(c)
 }
 

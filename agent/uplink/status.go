@@ -37,7 +37,8 @@ func (o *Upstream) UplinkState() string {
 	if o.Drain == nil {
 		return status.UplinkNone
 	}
-	u, link := o.sink.Uplink(), o.network.Link()
+	u := o.sink.Uplink()
+	link := o.network.Link()
 	o.silence.markIfSilent(&u, link, time.Now())
 	if u.State == status.UplinkUp && o.isUnconfirmed(link) {
 		return status.UplinkConnecting
@@ -58,7 +59,8 @@ func (o *Upstream) DropsLargePackets() bool { return o.network.DropsLargePackets
 
 // uplinkStatus returns the status of the uplink, and of all streams.
 func (o *Upstream) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
-	out, drains := status.Uplink{State: status.UplinkNone}, map[metadata.PartitionID]status.PartitionDrain{}
+	out := status.Uplink{State: status.UplinkNone}
+	drains := map[metadata.PartitionID]status.PartitionDrain{}
 	if o.Drain != nil {
 		s := o.Drain.Status()
 		out = s.Uplink
@@ -112,11 +114,15 @@ func (o *Upstream) streamStatus(c metadata.StreamConfig, u *status.Uplink, drain
 			if d, ok := drains[id]; ok {
 				p.PartitionDrain = d
 			}
-			p.StartOffset, p.HighWatermark, p.EndOffset = log.StartOffset(), log.HighWatermark(), log.EndOffset()
+			p.StartOffset = log.StartOffset()
+			p.HighWatermark = log.HighWatermark()
+			p.EndOffset = log.EndOffset()
 			if o.site.IsOutside() {
 				p.HighWatermark = p.EndOffset // there is no leader, and the drain sends all records
 			}
-			p.Dropped, p.NewlyDropped, p.DroppedSeconds = log.Dropped(), log.NewlyDropped(), log.SinceDrop().Seconds()
+			p.Dropped = log.Dropped()
+			p.NewlyDropped = log.NewlyDropped()
+			p.DroppedSeconds = log.SinceDrop().Seconds()
 			p.Backlog = o.backlog(log, &p, now)
 			if drain.MayLinger(c.Name, c.Lane) && o.isLingering(u, log, &p) {
 				p.Backlog.Lingering = p.Backlog.Records

@@ -132,7 +132,8 @@ func (o *Upstream) openDrain() error {
 	if err != nil {
 		return err
 	}
-	o.sink, o.limiter = sink, o.newLimiter(sink)
+	o.sink = sink
+	o.limiter = o.newLimiter(sink)
 	if sink == nil {
 		return nil
 	}

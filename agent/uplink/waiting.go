@@ -29,7 +29,8 @@ func (o *Upstream) Waiting(stored []*tail.Range) (all []topics.Waiting) {
 		// records may be upstream already.
 		w := topics.Waiting{Log: id.String(), To: r.End, Unknown: true}
 		if log, inSync := o.cfg.Replicas.Readable(id); inSync && o.config.Uplink.Order == config.OrderStrict {
-			w.From, w.Unknown = log.Released(), false
+			w.From = log.Released()
+			w.Unknown = false
 		}
 		all = append(all, w)
 	}

@@ -43,7 +43,8 @@ func (v *verifier) judgeRecords(b *branch, forked bool) {
 	if b.records+b.replays == 0 {
 		return
 	}
-	name, a := b.site, b.account()
+	name := b.site
+	a := b.account()
 	if a != nil {
 		name = a.site
 	}
@@ -84,7 +85,8 @@ func (v *verifier) isInRange(l *log, g *span) bool {
 // unfilled returns what replays have left of an account's gaps. It counts the other records as found, and
 // settles the gaps that its ledger can't explain.
 func (v *verifier) unfilled(a *account, gaps []gap) (all []span) {
-	s, l := v.site(a.site), v.logs[a.Log]
+	s := v.site(a.site)
+	l := v.logs[a.Log]
 	for _, g := range gaps {
 		if g.account != a {
 			continue
@@ -221,7 +223,8 @@ func (v *verifier) explainAbsence(a *account, g *span) (kind Kind, reason string
 	if g.to > a.Drained {
 		return Unknown, "not in Kafka, and not drained according to the site's last report"
 	}
-	kind, reason = Unknown, "not in Kafka, and not known to have been sent to this cluster"
+	kind = Unknown
+	reason = "not in Kafka, and not known to have been sent to this cluster"
 	for _, d := range a.Destinations {
 		t := v.topics[d.Topic]
 		// Retention deletes in the order of arrival, so it has spared everything after a record that is left.
@@ -241,9 +244,11 @@ func (v *verifier) explainAbsence(a *account, g *span) (kind Kind, reason string
 		case g.isUncertain:
 			return Unknown, "not in Kafka, or among gaps that can't be told apart"
 		case t.isDeleted:
-			kind, reason = Missing, "topic "+t.name+" does not exist"
+			kind = Missing
+			reason = "topic " + t.name + " does not exist"
 		default:
-			kind, reason = Missing, ""
+			kind = Missing
+			reason = ""
 		}
 	}
 	return kind, reason

@@ -77,7 +77,8 @@ func (l *log) addLedger(r *api.Report, ledger *status.Ledger) {
 		return a.site == r.Site && a.siteID == r.ID && a.Orphaned == ledger.Orphaned
 	})
 	if i < 0 {
-		i, l.accounts = len(l.accounts), append(l.accounts, &account{Ledger: ledger, site: r.Site, siteID: r.ID, replayedIn: map[status.Omission]int64{}})
+		i = len(l.accounts)
+		l.accounts = append(l.accounts, &account{Ledger: ledger, site: r.Site, siteID: r.ID, replayedIn: map[status.Omission]int64{}})
 	}
 	a := l.accounts[i]
 	if cmp.Or(cmp.Compare(ledger.Drained, a.Drained), cmp.Compare(len(ledger.Destinations), len(a.Destinations))) > 0 {
@@ -114,7 +115,8 @@ func prefer(all []*account, fits func(*account) bool) []*account {
 // add adds a record. It ignores those of other producers.
 func (v *verifier) add(p *pass, r *kgo.Record) {
 	var id, site []byte
-	isReplayed, e := false, edge{time: r.Timestamp.UnixMilli(), topic: p.topic}
+	isReplayed := false
+	e := edge{time: r.Timestamp.UnixMilli(), topic: p.topic}
 	for _, h := range r.Headers { // the last one counts: a record that was mirrored from another site has two IDs
 		switch h.Key {
 		case record.HeaderID:
@@ -133,7 +135,8 @@ func (v *verifier) add(p *pass, r *kgo.Record) {
 	if !ok || !v.selectBranch(p, prefix) {
 		return
 	}
-	b, inRange := p.branch, v.since <= e.time && e.time < v.until
+	b := p.branch
+	inRange := v.since <= e.time && e.time < v.until
 	if b.site == "" {
 		b.site = string(site)
 	}
@@ -167,7 +170,9 @@ func (v *verifier) selectBranch(p *pass, prefix []byte) bool {
 		b = v.log(logName).branch(name)
 		v.branches[b.prefix] = b
 	}
-	p.branch, p.inBranch, p.inLog = b, p.highestOf(b.prefix), p.highestOf(b.log.name)
+	p.branch = b
+	p.inBranch = p.highestOf(b.prefix)
+	p.inLog = p.highestOf(b.log.name)
 	return true
 }
 
@@ -181,8 +186,10 @@ func (p *pass) highestOf(name string) *int64 {
 // addOriginal adds a record of p.branch that does not come from a replay.
 func (p *pass) addOriginal(offset int64, e edge, inRange bool) {
 	b := p.branch
-	isLate, isLateInLog := offset < *p.inBranch, offset < *p.inLog
-	*p.inBranch, *p.inLog = max(*p.inBranch, offset), max(*p.inLog, offset)
+	isLate := offset < *p.inBranch
+	isLateInLog := offset < *p.inLog
+	*p.inBranch = max(*p.inBranch, offset)
+	*p.inLog = max(*p.inLog, offset)
 	if isLate {
 		e.topic = nil
 	}
@@ -262,7 +269,9 @@ func (l *log) gaps() (all []gap) {
 	ends, starts := map[int64]edge{0: noneBefore}, map[int64]edge{} // of branches, with the nearest record
 	covered := int64(0)
 	for _, b := range branches {
-		start, end, a := b.start(), b.end(), b.account()
+		start := b.start()
+		end := b.end()
+		a := b.account()
 		if start > end {
 			continue
 		}
@@ -288,12 +297,15 @@ func (l *log) gaps() (all []gap) {
 				all = append(all, gap{s, a, []*branch{b}})
 			}
 		}
-		starts[start], ends[end], covered = after, tail.before, max(covered, end)
+		starts[start] = after
+		ends[end] = tail.before
+		covered = max(covered, end)
 	}
 	for _, a := range l.accounts { // a replica that has never had any of the records knows no branches
 		if a.Drained > covered {
 			all = append(all, gap{span{from: covered, to: a.Drained, records: a.Drained - covered, before: ends[covered], after: noneAfter}, a, branches})
-			ends[a.Drained], covered = ends[covered], a.Drained
+			ends[a.Drained] = ends[covered]
+			covered = a.Drained
 		}
 	}
 	dateGaps(all, starts)

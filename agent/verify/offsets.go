@@ -42,7 +42,9 @@ func (s span) within(from, to int64) span {
 
 // absorb extends s by a later span.
 func (s *span) absorb(next span) {
-	s.from, s.to, s.after = min(s.from, next.from), max(s.to, next.to), next.after
+	s.from = min(s.from, next.from)
+	s.to = max(s.to, next.to)
+	s.after = next.after
 	s.records += next.records
 	s.isUncertain = s.isUncertain || next.isUncertain
 }
@@ -89,9 +91,12 @@ func (s *offsetSet) add(offset int64, e edge) bool {
 	case !g.isWhole():
 		g.isUncertain = true
 	case offset == g.from && g.records > 1: // the usual case
-		g.from, g.records, g.before = offset+1, g.records-1, e
+		g.from = offset + 1
+		g.records = g.records - 1
+		g.before = e
 	default:
-		below, above := g.within(g.from, offset), g.within(offset+1, g.to)
+		below := g.within(g.from, offset)
+		above := g.within(offset+1, g.to)
 		below.after, above.before = e, e
 		parts := slices.DeleteFunc([]span{below, above}, func(part span) bool { return part.records == 0 })
 		*s = slices.Replace(gaps, i, i+1, parts...)
@@ -107,11 +112,13 @@ func (s *offsetSet) limit(split int) {
 	if len(gaps) <= maxSpans {
 		return
 	}
-	best, shortest := 0, int64(math.MaxInt64)
+	best := 0
+	shortest := int64(math.MaxInt64)
 	for i := 1; i < len(gaps)-2; i++ {
 		isSpared := split-1 <= i && i <= split+1
 		if length := gaps[i+1].to - gaps[i].from; length < shortest && !isSpared {
-			best, shortest = i, length
+			best = i
+			shortest = length
 		}
 	}
 	gaps[best].absorb(gaps[best+1])

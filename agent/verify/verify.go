@@ -177,7 +177,8 @@ func (v *verifier) site(name string) *Site {
 }
 
 func (v *verifier) addReport(r *api.Report) {
-	s, d := v.site(r.Site), &r.Delivery
+	s := v.site(r.Site)
+	d := &r.Delivery
 	s.hasDeadLetters = s.hasDeadLetters || d.HasDeadLetters
 	s.deletedDeadLetters += d.DeletedDeadLetters
 	if d.MoreLogs > 0 {
@@ -208,7 +209,8 @@ func (v *verifier) result() *Result {
 	for _, name := range slices.Sorted(maps.Keys(v.sites)) {
 		if s := v.sites[name]; v.isSelected(name) {
 			s.summarize(v.Since, v.Until)
-			r.Sites, r.Outcome = append(r.Sites, s), r.Outcome.worse(s.Outcome)
+			r.Sites = append(r.Sites, s)
+			r.Outcome = r.Outcome.worse(s.Outcome)
 		}
 	}
 	return r
@@ -224,7 +226,8 @@ func (s *Site) addUnknown(log, reason string) {
 // holdBack makes sure that the site is not called complete beyond t, or at all if t is zero.
 func (s *Site) holdBack(t time.Time, note string) {
 	if t.Before(s.UpTo) {
-		s.UpTo, s.Note = t, note
+		s.UpTo = t
+		s.Note = note
 	}
 }
 

@@ -49,7 +49,9 @@ func (l *Credentials) UseCertificate(user string) { l.user = user }
 // verification can take a minute and the password may change in the meantime.
 func (l *Credentials) UsePassword(accounts Accounts, user string) {
 	if accounts != nil {
-		l.user, l.hasPassword, l.passwordID = user, true, accounts.Account(user).PasswordID
+		l.user = user
+		l.hasPassword = true
+		l.passwordID = accounts.Account(user).PasswordID
 	}
 }
 

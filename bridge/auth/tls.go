@@ -33,7 +33,8 @@ func CertificateProblems(address string, reloader *certs.Reloader, now time.Time
 	if err != nil {
 		add(problem.FileInvalid, "the listener %s: %s", address, err)
 	}
-	remaining, end := cert.NotAfter.Sub(now), cert.NotAfter.UTC().Format("2006-01-02 15:04")
+	remaining := cert.NotAfter.Sub(now)
+	end := cert.NotAfter.UTC().Format("2006-01-02 15:04")
 	switch {
 	case remaining <= 0:
 		add(problem.CertificateUnusable, "the certificate of the listener %s was valid until %s", address, end)

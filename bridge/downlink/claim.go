@@ -65,7 +65,8 @@ func (g *gate) newClaim(topic string, offset int64, by receiver, outcomeOnly boo
 	defer all.mu.Unlock()
 	all.count++
 	c := &claim{gate: g, topic: topic, offset: offset, key: noticeKey(offset, all.processID+strconv.FormatUint(all.count, 36)), by: by, outcomeOnly: outcomeOnly}
-	all.live[offset], g.claims[offset] = append(all.live[offset], c), c
+	all.live[offset] = append(all.live[offset], c)
+	g.claims[offset] = c
 	if !outcomeOnly {
 		all.put(c.key, &notice{Kind: noticeClaimed, By: by})
 		all.unwritten[c.key].first = true
@@ -261,7 +262,8 @@ func (all *claims) due() map[string]*noticeWrite {
 		if len(due) == changesPerWrite {
 			break
 		}
-		due[key], w.first = w, false
+		due[key] = w
+		w.first = false
 	}
 	return due
 }
@@ -304,7 +306,8 @@ const awaitedAfter = time.Second
 func (d *Downlink) reportAwaited(ctx context.Context, s Subscribers) {
 	moved, unwatch := d.index.moved.Watch()
 	defer unwatch()
-	name, watched := "awaited-"+d.claims.processID, map[int64]bool{}
+	name := "awaited-" + d.claims.processID
+	watched := map[int64]bool{}
 	for ctx.Err() == nil {
 		for _, offset := range d.index.takeFresh() {
 			if _, known := watched[offset]; !known {

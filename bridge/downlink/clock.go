@@ -61,7 +61,10 @@ func (c *clock) learn(source TimeSource, now time.Time, uncertainty time.Duratio
 	earliest := c.time.Add(time.Since(c.learnedAt) - c.uncertainty)
 	isStepBack := source == CommandTime && c.source == CommandTime && now.Before(earliest)
 	if source >= c.source && !isStepBack {
-		c.source, c.time, c.learnedAt, c.uncertainty = source, now.Round(0), time.Now(), uncertainty
+		c.source = source
+		c.time = now.Round(0)
+		c.learnedAt = time.Now()
+		c.uncertainty = uncertainty
 	}
 }
 
@@ -153,7 +156,8 @@ func (d *Downlink) readTimeResponse(q *timeQuery) {
 func (d *Downlink) queryTime(ctx context.Context, q *timeQuery) {
 	_, toBeat := d.c.Now()
 	d.clock.mu.Lock()
-	learned, old := d.clock.source, time.Since(d.clock.learnedAt) > timeRefreshInterval
+	learned := d.clock.source
+	old := time.Since(d.clock.learnedAt) > timeRefreshInterval
 	d.clock.mu.Unlock()
 	if learned > NoTime && (old || q.attempts > 0) {
 		learned--
@@ -162,7 +166,8 @@ func (d *Downlink) queryTime(ctx context.Context, q *timeQuery) {
 	if toBeat == UpstreamTime || !q.sentAt.IsZero() && q.Source == toBeat {
 		return
 	}
-	q.timeMessage, q.sentAt = timeMessage{Nonce: rand.Uint64(), Source: toBeat}, time.Now()
+	q.timeMessage = timeMessage{Nonce: rand.Uint64(), Source: toBeat}
+	q.sentAt = time.Now()
 	if d.c.Table.Put(ctx, queryPrefix+d.c.Gateway, encode(&q.timeMessage)) != nil {
 		q.sentAt = time.Time{}
 	}

@@ -165,7 +165,8 @@ func (c *Command) parse(config *Config) (p parsedCommand, err error) {
 		}
 	}
 	if !p.hasExpiry && !p.retain && !isRequest { // an admin request carries a signed time, and must work at a site without a clock
-		p.expiry, p.hasExpiry = DefaultExpiry, true
+		p.expiry = DefaultExpiry
+		p.hasExpiry = true
 	}
 	return p, nil
 }
@@ -196,7 +197,8 @@ func (p *parsedCommand) add(h batch.RecordHeader) error {
 		if err != nil || seconds == 0 {
 			return errors.New(`it must be a number of seconds above 0, as text like "60"`)
 		}
-		p.expiry, p.hasExpiry = time.Duration(seconds)*time.Second, true
+		p.expiry = time.Duration(seconds) * time.Second
+		p.hasExpiry = true
 		return nil
 	case record.HeaderQoS:
 		if value != "0" && value != "1" && value != "2" {
@@ -210,7 +212,8 @@ func (p *parsedCommand) add(h batch.RecordHeader) error {
 		if !set {
 			return nil
 		}
-		p.retain, h.Value = true, []byte("1")
+		p.retain = true
+		h.Value = []byte("1")
 	default:
 		if record.IsReserved(strings.ToLower(h.Key)) && record.PropertyFor(h.Key) == 0 {
 			return errors.New("commands have no such header; docs/guides/commands.md lists the valid ones, which are all lowercase")

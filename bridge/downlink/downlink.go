@@ -103,8 +103,10 @@ type Downlink struct {
 // and [Downlink.Read].
 func New(c Config) *Downlink {
 	d := &Downlink{c: c, started: time.Now(), claims: newClaims(), ledgerWork: make(chan struct{}, 1), limiter: retry.NewLogLimiter(c.Logger)}
-	d.index.topics, d.index.byTopic = map[int64]string{}, map[string][]*entry{}
-	d.clock.work, d.stalls.all = make(chan struct{}, 1), map[string]stalledWrite{}
+	d.index.topics = map[int64]string{}
+	d.index.byTopic = map[string][]*entry{}
+	d.clock.work = make(chan struct{}, 1)
+	d.stalls.all = map[string]stalledWrite{}
 	d.followCheckpoint()
 	return d
 }
@@ -181,7 +183,9 @@ func (d *Downlink) readWhileAllowed(ctx context.Context) {
 	reader.Wait()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.reading, d.err, d.failingSince = false, nil, time.Time{}
+	d.reading = false
+	d.err = nil
+	d.failingSince = time.Time{}
 }
 
 // Bounds of the retry backoff. Every attempt to read opens a new connection, so a persistent failure must not
@@ -238,5 +242,6 @@ func (d *Downlink) setReading(err error) {
 	if err != nil && d.failingSince.IsZero() {
 		d.failingSince = time.Now()
 	}
-	d.reading, d.err = err == nil, err
+	d.reading = err == nil
+	d.err = err
 }

@@ -165,7 +165,11 @@ func (g *gate) followsDropped(m *record.Message) (waited time.Duration, mustWait
 func hasRecord(m *record.Message) bool { return m.Partition.Stream != "" }
 
 // MarkFull implements [mqtt.CommandGate].
-func (g *gate) MarkFull() { g.commands, g.messages, g.retained = stall{}, stall{}, stall{} }
+func (g *gate) MarkFull() {
+	g.commands = stall{}
+	g.messages = stall{}
+	g.retained = stall{}
+}
 
 // Close implements [mqtt.CommandGate].
 func (g *gate) Close() {
@@ -288,7 +292,8 @@ func (g *gate) admitRetained(m *record.Message, d fanout.Delivery) mqtt.Admissio
 	if !known {
 		g.d.markWaitingForTime()
 	}
-	isForAnother, mayBeExpired := d.Exact && !isAddressee, !known || local.Expired(time.Now())
+	isForAnother := d.Exact && !isAddressee
+	mayBeExpired := !known || local.Expired(time.Now())
 	if isForAnother || mayBeExpired {
 		return g.skip(m)
 	}
@@ -325,7 +330,8 @@ func (g *gate) admitMessage(m *record.Message, d fanout.Delivery, p fanout.Progr
 	if hasRecord(m) && g.awaitsVerification(p.Log) {
 		return mqtt.Admission{MustWait: true}
 	}
-	next, end := p.Next, p.End
+	next := p.Next
+	end := p.End
 	if p.Log != nil { // a verification may have completed since p was read
 		end = p.Log.HighWatermark()
 	}
@@ -359,7 +365,8 @@ func (g *gate) admitMessage(m *record.Message, d fanout.Delivery, p fanout.Progr
 		g.alarm.set(0)
 	}
 	if next >= max(end, registered) {
-		g.commands, g.overtaken = stall{}, nil
+		g.commands = stall{}
+		g.overtaken = nil
 	}
 	return g.admitOlder(m, d, entries)
 }
@@ -449,7 +456,8 @@ func (g *gate) overtake(older []*entry) {
 		if g.overtaken == nil {
 			g.overtaken = map[string]int64{}
 		}
-		g.overtaken[e.Topic], g.maxOvertaken = e.offset+1, max(g.maxOvertaken, e.offset+1)
+		g.overtaken[e.Topic] = e.offset + 1
+		g.maxOvertaken = max(g.maxOvertaken, e.offset+1)
 	}
 }
 
@@ -642,7 +650,8 @@ func (a *alarm) set(delay time.Duration) {
 	due := time.Now().Add(delay)
 	switch {
 	case a.timer == nil:
-		a.timer, a.due = time.AfterFunc(delay, a.ringIfSet), due
+		a.timer = time.AfterFunc(delay, a.ringIfSet)
+		a.due = due
 	case a.due.IsZero() || due.Before(a.due):
 		a.timer.Reset(delay)
 		a.due = due

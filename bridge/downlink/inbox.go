@@ -337,7 +337,10 @@ func (in *Inbox) carryInDoubt(o Origin) Origin {
 func (in *Inbox) Skip(o Origin) { in.MoveTo(in.carryInDoubt(o)) }
 
 // MoveTo sets the position in a partition without notifying the operator.
-func (in *Inbox) MoveTo(o Origin) { in.last[o.Partition], in.skipped[o.Partition] = o, o }
+func (in *Inbox) MoveTo(o Origin) {
+	in.last[o.Partition] = o
+	in.skipped[o.Partition] = o
+}
 
 // AddGap moves the position to o because the upstream has lost or deleted commands. text is shown to the
 // operator. It returns the same errors as [Inbox.Commit].

@@ -66,7 +66,9 @@ func (d *Downlink) followCheckpoint() {
 		}
 	}
 	d.index.mu.Lock()
-	d.index.next, d.index.unpinned, d.index.stale = c.Next, c.Unpinned, c.Stale
+	d.index.next = c.Next
+	d.index.unpinned = c.Unpinned
+	d.index.stale = c.Stale
 	d.index.mu.Unlock()
 	d.pin()
 	d.index.moved.Wake()
@@ -93,7 +95,8 @@ func (x *index) set(offset int64, e *entry) {
 		all := x.byTopic[topic]
 		i := lowerBound(all, offset)
 		if e != nil && e.Topic == topic && e.After == all[i].After {
-			e.barrier, all[i] = all[i].barrier, e
+			e.barrier = all[i].barrier
+			all[i] = e
 			return
 		}
 		x.byTopic[topic] = slices.Delete(all, i, i+1)
@@ -107,7 +110,8 @@ func (x *index) set(offset int64, e *entry) {
 	}
 	e.barrier = record.ParseBarrier(e.After)
 	all := x.byTopic[e.Topic]
-	x.topics[offset], x.byTopic[e.Topic] = e.Topic, slices.Insert(all, lowerBound(all, offset), e)
+	x.topics[offset] = e.Topic
+	x.byTopic[e.Topic] = slices.Insert(all, lowerBound(all, offset), e)
 	if e.isOpen() && !e.Retain {
 		x.fresh = append(x.fresh, offset)
 	}
@@ -146,6 +150,7 @@ func (x *index) from(topic string, offset int64, n int) (entries []*entry, end i
 func (x *index) takeFresh() (offsets []int64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	offsets, x.fresh = x.fresh, nil
+	offsets = x.fresh
+	x.fresh = nil
 	return offsets
 }

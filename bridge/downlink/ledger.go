@@ -242,7 +242,9 @@ func (l *ledger) await(ctx context.Context, ok func() bool) error {
 
 // step updates the entries in response to notices, the passage of time and new records.
 func (l *ledger) step(ctx context.Context) error {
-	l.nextStepIn, l.matchSessions, l.sessionsUnavailable = recheckInterval, nil, false
+	l.nextStepIn = recheckInterval
+	l.matchSessions = nil
+	l.sessionsUnavailable = false
 	used, limit := l.d.c.Table.Usage()
 	l.freeBytes = limit - used - reservedBytes
 	notices := l.readNotices()
@@ -261,7 +263,8 @@ func (l *ledger) step(ctx context.Context) error {
 	}
 	next, err := scan(l.log, l.Next, l.register)
 	if next != l.Next {
-		l.Next, l.changed = next, true
+		l.Next = next
+		l.changed = true
 	}
 	l.moveToHistory()
 	l.evict(l.history.trim())
@@ -272,7 +275,8 @@ func (l *ledger) step(ctx context.Context) error {
 // the next step sees every notice that precedes them.
 func (l *ledger) write(ctx context.Context) error {
 	l.Step++
-	l.Counts.Pending, l.Unpinned = 0, l.Next
+	l.Counts.Pending = 0
+	l.Unpinned = l.Next
 	for _, e := range l.entries {
 		if e.State == Pending && !e.isRequest() {
 			l.Counts.Pending++
@@ -285,7 +289,8 @@ func (l *ledger) write(ctx context.Context) error {
 	for _, key := range slices.Sorted(maps.Keys(l.changes)) { // entries sort before the notices that they replace
 		changes = append(changes, table.Change{Key: key, Value: l.changes[key]})
 	}
-	l.changes, l.changed = map[string][]byte{}, false
+	l.changes = map[string][]byte{}
+	l.changed = false
 	l.d.stalls.set(stalledLedger, nil)
 	if err := l.d.c.Table.Write(ctx, l.epoch, 0, append(changes, table.Change{Key: checkpointKey, Value: encode(&l.checkpoint)})); err != nil {
 		return err
@@ -325,7 +330,8 @@ func (l *ledger) readNotices() map[int64]*noticeSummary {
 		if all[offset] == nil {
 			all[offset] = &noticeSummary{}
 		}
-		n, one := all[offset], &notice{}
+		n := all[offset]
+		one := &notice{}
 		n.keys = append(n.keys, key)
 		_ = msgpack.Unmarshal(value, one) // a corrupt notice counts as a claim
 		switch one.Kind {
@@ -359,13 +365,16 @@ const reasonExpired = "its expiry has passed"
 // advance moves a pending command to its next step, if one is due.
 func (l *ledger) advance(ctx context.Context, e *trackedEntry, n *noticeSummary) {
 	if len(n.abandoned) > 0 {
-		e.MaybeSent, e.checkedAt = true, time.Time{}
+		e.MaybeSent = true
+		e.checkedAt = time.Time{}
 		l.save(e)
 		l.deleteNotices(n.abandoned)
 	}
 	if n.acked != nil {
 		load := l.topics[e.Topic]
-		l.ackedAt, load.ackedAt, load.acked = time.Now(), time.Now(), e.offset
+		l.ackedAt = time.Now()
+		load.ackedAt = time.Now()
+		load.acked = e.offset
 		l.finishBy(e, Delivered, n.acked)
 		return
 	}
@@ -433,7 +442,8 @@ func (l *ledger) checkAddressee(ctx context.Context, e *trackedEntry, n *noticeS
 	}
 	p := e.pendingCommand()
 	if n.inconclusive != nil {
-		p.ExceptClient, p.ExceptUser = n.inconclusive.By.Client, n.inconclusive.By.User
+		p.ExceptClient = n.inconclusive.By.Client
+		p.ExceptUser = n.inconclusive.By.User
 	}
 	switch match, ok := l.findSession(ctx, p); {
 	case !ok:
@@ -482,7 +492,9 @@ func (l *ledger) findSession(ctx context.Context, p *mqtt.PendingCommand) (match
 // been sent.
 func (l *ledger) withdraw(e *trackedEntry, state State, reason string) {
 	if l.freeBytes > 0 {
-		e.Withdrawn, e.Reason, e.since = state, reason, time.Now()
+		e.Withdrawn = state
+		e.Reason = reason
+		e.since = time.Now()
 		l.save(e)
 	}
 }
@@ -529,7 +541,8 @@ func (l *ledger) finishInconclusive(e *trackedEntry, n *noticeSummary) {
 
 // finishBy finishes a command with the outcome reported in a notice.
 func (l *ledger) finishBy(e *trackedEntry, state State, n *notice) {
-	e.By, e.At = n.By, n.At
+	e.By = n.By
+	e.At = n.At
 	l.finish(e, state, n.Reason)
 }
 
@@ -556,7 +569,8 @@ func (l *ledger) finishQuietly(e *trackedEntry, state State, reason string) {
 		}
 	}
 	now, _ := l.d.now()
-	e.State, e.Reason = state, truncate(reason, maxReasonBytes)
+	e.State = state
+	e.Reason = truncate(reason, maxReasonBytes)
 	e.At = max(cmp.Or(e.At, now.UnixMilli()), e.StoredAt) // the gateways' clocks differ slightly
 	if state != Delivered || !e.isRequest() {
 		countFinal(&l.Counts, state)
@@ -607,7 +621,8 @@ func (l *ledger) checkBounds(ctx context.Context) {
 				l.changes[key] = nil
 			}
 		}
-		l.Next, l.Stale = end, min(l.Stale, end)
+		l.Next = end
+		l.Stale = min(l.Stale, end)
 	}
 }
 
@@ -635,7 +650,8 @@ func (l *ledger) register(r *batch.Record) bool {
 	if len(l.changes) >= changesPerWrite || l.activeBytes >= stoppedBytes || l.freeBytes <= 0 {
 		return false
 	}
-	key, text := string(r.Key), string(r.Value)
+	key := string(r.Key)
+	text := string(r.Value)
 	id, _ := header(r, record.HeaderReceipt)
 	switch {
 	case key == keySkipped, l.isRegistered(r.Offset): // a write failed between the entry and the checkpoint
@@ -677,7 +693,8 @@ func (l *ledger) registerCommand(r *batch.Record, id string) bool {
 		e.Expires = m.Expires.UnixMilli()
 	}
 	if e.isRequest() {
-		e.MaybeSent, e.Retain = true, false // a ledger may fail while it is executing the request
+		e.MaybeSent = true // a ledger may fail while it is executing the request
+		e.Retain = false
 		l.save(l.track(e))
 		return true
 	}
@@ -700,7 +717,9 @@ func (l *ledger) registerCommand(r *batch.Record, id string) bool {
 		return true
 	}
 	now, _ := l.d.now()
-	e.Device, e.After, e.StoredAt = m.Command.Device, m.Command.After.String(), max(1, now.UnixMilli())
+	e.Device = m.Command.Device
+	e.After = m.Command.After.String()
+	e.StoredAt = max(1, now.UnixMilli())
 	l.Counts.Stored++
 	l.save(l.track(e))
 	return true
@@ -766,7 +785,8 @@ func (l *ledger) resize(e *trackedEntry, size int) {
 	if e.wasActive {
 		l.activeBytes -= e.size
 	}
-	e.size, e.wasActive = size, e.isActive()
+	e.size = size
+	e.wasActive = e.isActive()
 	if e.wasActive {
 		l.activeBytes += e.size
 	}
@@ -799,7 +819,8 @@ func (l *ledger) startRequest(ctx context.Context) {
 	if l.handlingRequest || i < 0 {
 		return
 	}
-	e, offset := l.entries[i], l.entries[i].offset
+	e := l.entries[i]
+	offset := l.entries[i].offset
 	l.handlingRequest = true
 	l.running.Go(func() {
 		m, err := fanout.Find(l.log, commandsPartition, offset)

@@ -42,12 +42,17 @@ func (e *entry) needsReceipt() bool {
 func (e *entry) dueReceipts(site string) (due []Receipt) {
 	r := Receipt{ID: e.ID, Site: site, Topic: displayTopic(e.Topic), Offset: e.offset}
 	if e.StoredAt != 0 && e.Reported == "" {
-		r.State, r.Time = Pending, time.UnixMilli(e.StoredAt).UTC()
+		r.State = Pending
+		r.Time = time.UnixMilli(e.StoredAt).UTC()
 		due = append(due, r)
 	}
 	if e.State != Pending {
-		r.State, r.Time = e.State, time.UnixMilli(e.At).UTC()
-		r.Client, r.User, r.Reason, r.Response = e.By.Client, e.By.User, e.Reason, e.Response
+		r.State = e.State
+		r.Time = time.UnixMilli(e.At).UTC()
+		r.Client = e.By.Client
+		r.User = e.By.User
+		r.Reason = e.Reason
+		r.Response = e.Response
 		due = append(due, r)
 	}
 	return due
@@ -63,7 +68,8 @@ func (l *ledger) startReceipts(ctx context.Context) {
 	reported := map[*trackedEntry]State{}
 	for _, e := range l.entries {
 		if e.needsReceipt() && len(reported) < changesPerWrite {
-			due, reported[e] = append(due, e.dueReceipts(l.d.c.Site)...), e.State
+			due = append(due, e.dueReceipts(l.d.c.Site)...)
+			reported[e] = e.State
 		}
 	}
 	if len(due) == 0 {

@@ -41,7 +41,8 @@ func scan(log fanout.Log, from int64, f func(*batch.Record) bool) (next int64, e
 				return r.Offset, nil
 			}
 		}
-		from, b = h.NextOffset(), rest
+		from = h.NextOffset()
+		b = rest
 	}
 	return from, nil
 }

@@ -41,7 +41,8 @@ func (d *Downlink) Status() *status.Downlink {
 	s.AwaitsTime = source == NoTime && time.Since(d.waitedForTimeAt) < time.Minute
 	s.NameConflict = time.Since(d.duplicateSiteAt) < time.Hour
 	if d.err != nil {
-		s.Error, s.FailingSeconds = d.err.Error(), time.Since(d.failingSince).Seconds()
+		s.Error = d.err.Error()
+		s.FailingSeconds = time.Since(d.failingSince).Seconds()
 	}
 	return s
 }
@@ -97,7 +98,8 @@ func (s *stalls) longest() (text string, seconds float64) {
 	defer s.mu.Unlock()
 	for what, w := range s.all {
 		if waited := time.Since(w.since).Seconds(); waited > max(seconds, 1) {
-			text, seconds = what, waited
+			text = what
+			seconds = waited
 			if w.err != nil {
 				text += ": " + w.err.Error()
 			}

@@ -68,7 +68,9 @@ func (l *ledger) startSearch(ctx context.Context) {
 			s.read(ctx, l.d, p)
 		}
 		l.results <- func() {
-			l.searching, l.searchedAt, l.searchedTo = false, time.Now(), s.from
+			l.searching = false
+			l.searchedAt = time.Now()
+			l.searchedTo = s.from
 			for e, at := range s.found {
 				if e.isOpen() {
 					e.Successor = record.Barrier{at}.String()

@@ -125,11 +125,13 @@ func (p *partition) skip(to int64) (s SkipResult, err error) {
 	var containing *flow
 	err = p.put(func() (undo func()) {
 		s = p.previewSkip(to)
-		older, saved := p.older, []flowState{}
+		older := p.older
+		saved := []flowState{}
 		for _, f := range older {
 			saved = append(saved, f.stored)
 		}
-		live, ledger := p.live.stored, p.ledger
+		live := p.live.stored
+		ledger := p.ledger
 		for _, f := range append(slices.Clip(older), p.live) {
 			p.ledger.omit(status.OmittedSkipped, f.view.Position, min(to, f.end))
 		}
@@ -154,7 +156,9 @@ func (p *partition) skip(to int64) (s SkipResult, err error) {
 		}
 		p.counts.add(counted, 1)
 		return func() {
-			p.older, p.live.stored, p.ledger = older, live, ledger
+			p.older = older
+			p.live.stored = live
+			p.ledger = ledger
 			for i, f := range older {
 				f.stored = saved[i]
 			}
@@ -166,7 +170,8 @@ func (p *partition) skip(to int64) (s SkipResult, err error) {
 	}
 	containing.cursor.Skip = containing.stored.Skip
 	containing.skipFrom = containing.cursor.Position
-	containing.durable, containing.storedInDoubt = containing.stored.identity(), containing.stored.InDoubt
+	containing.durable = containing.stored.identity()
+	containing.storedInDoubt = containing.stored.InDoubt
 	containing.publish()
 	return s, nil
 }

@@ -53,7 +53,8 @@ func (p *partition) clearLastAcked() {
 // assertCursor checks that a flow does not start before the end of the last acknowledged range. The exception
 // is a flow in doubt that sent those records itself, since it looks up its position first.
 func (f *flow) assertCursor() {
-	c, k := &f.cursor, f.lastAcked
+	c := &f.cursor
+	k := f.lastAcked
 	if !(c.InDoubt && c.Producer == k.Producer) && k.covers(f.log, c.reached(), f.end) {
 		invariant.Cursor.Violated("%s: a cursor is at offset %d, but the upstream has acknowledged offsets %d to %d", f.id, c.Position, k.From, k.To-1)
 	}

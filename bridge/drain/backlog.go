@@ -63,7 +63,8 @@ type trend struct {
 func (t *trend) add(l lowPoint, span time.Duration) {
 	switch n := len(t.lows); {
 	case n == 0 || l.at.Sub(t.spanStart) >= span:
-		t.lows, t.spanStart = append(slices.Delete(t.lows, 0, max(0, n-trendSpans)), l), l.at
+		t.lows = append(slices.Delete(t.lows, 0, max(0, n-trendSpans)), l)
+		t.spanStart = l.at
 	case l.backlog < t.lows[n-1].backlog:
 		t.lows[n-1] = l
 	}
@@ -122,7 +123,8 @@ type growthTracker struct {
 
 // addLow records a low point. underway is the part of the backlog to exclude from it.
 func (g *growthTracker) addLow(now time.Time, backlog, underway int64) {
-	g.at, g.arrived = now, g.acked+backlog
+	g.at = now
+	g.arrived = g.acked + backlog
 	g.latest = lowPoint{g.totals, backlog - underway}
 	for i, span := range trendScales {
 		g.trends[i].add(g.latest, span)
@@ -226,9 +228,11 @@ func (a *attempt) markWaiting() {
 
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	now, acked := time.Now(), next.position-a.work.position
+	now := time.Now()
+	acked := next.position - a.work.position
 	a.account(now)
-	next.accounted, next.since = now, a.work.since
+	next.accounted = now
+	next.since = a.work.since
 	if acked > 0 || a.work.underway == 0 {
 		next.since = now
 	}

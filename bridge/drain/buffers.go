@@ -166,7 +166,8 @@ func (c *chunk) releaseUnused() {
 
 // abandon releases the ticket but does not recycle the buffer, because a sender may still be reading it.
 func (c *chunk) abandon() {
-	c.buf, c.rest = nil, nil
+	c.buf = nil
+	c.rest = nil
 	c.ticket.release()
 }
 

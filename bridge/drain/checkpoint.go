@@ -166,10 +166,15 @@ func (f *flow) saveSync(counted Tallies) error {
 		was := f.stored
 		f.store()
 		f.counts.add(counted, 1)
-		return func() { f.stored, f.lastAcked = was, ackedRange{}; f.counts.add(counted, -1) }
+		return func() {
+			f.stored = was
+			f.lastAcked = ackedRange{}
+			f.counts.add(counted, -1)
+		}
 	})
 	if err == nil {
-		f.durable, f.storedInDoubt = f.cursor.identity(), f.cursor.InDoubt
+		f.durable = f.cursor.identity()
+		f.storedInDoubt = f.cursor.InDoubt
 	}
 	return err
 }

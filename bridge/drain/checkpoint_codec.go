@@ -67,7 +67,8 @@ func packRanges(ranges []flowState, live Target) []storedRange {
 			Fresh: f.Fresh, InDoubt: f.InDoubt, Anchored: f.Anchored, Merged: f.Merged, Producer: f.Producer, Seed: f.Seed,
 			UpstreamOffset: f.UpstreamOffset, Horizon: f.Horizon, AckedAt: f.AckedAt, ProducerEpoch: f.ProducerEpoch, LogEpoch: f.LogEpoch}
 		if f.Target != younger {
-			all[i].Target, younger = &f.Target, f.Target
+			all[i].Target = &f.Target
+			younger = f.Target
 		}
 	}
 	return all
@@ -140,7 +141,8 @@ func decodeCheckpoint(b []byte) (checkpoint, error) {
 		return checkpoint{}, fmt.Errorf("stored cursor can't be read: %w", err)
 	}
 	r := s.checkpoint
-	r.Older, r.Drained = unpackRanges(s.Pending, r.Live.Target), unpackRanges(s.Done, r.Live.Target)
+	r.Older = unpackRanges(s.Pending, r.Live.Target)
+	r.Drained = unpackRanges(s.Done, r.Live.Target)
 	s.restoreMasks(r.Older)
 	s.restoreMasks(r.Drained)
 	return r, r.validate()

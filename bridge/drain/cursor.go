@@ -85,7 +85,8 @@ func (t Target) isRedirectedTo(o Target) bool { return t.Cluster == o.Cluster &&
 func (t Target) isSame(o Target) bool {
 	var none [16]byte
 	if t.TopicID == none || o.TopicID == none {
-		t.TopicID, o.TopicID = none, none
+		t.TopicID = none
+		o.TopicID = none
 	}
 	return t == o
 }
@@ -111,7 +112,8 @@ func NewCursor(start int64) Cursor {
 // to go to the same upstream partition even if the topic has gained partitions.
 func (c *Cursor) next(start int64) Cursor {
 	n := NewCursor(start)
-	n.Target, n.LogEpoch = c.Target, c.LogEpoch
+	n.Target = c.Target
+	n.LogEpoch = c.LogEpoch
 	return n
 }
 
@@ -126,11 +128,14 @@ func (c *Cursor) IsUnacknowledged() bool { return c.Position <= max(c.Base, c.Fi
 // the flow's records. The records keep their sequence numbers, because every copy of the log uses the same
 // ones.
 func (c *Cursor) rewind(to, upstreamEnd int64) {
-	c.Position, c.First = to, 0
+	c.Position = to
+	c.First = 0
 	if to != c.Base {
 		c.First = to
 	}
-	c.UpstreamOffset, c.Anchored, c.Horizon = upstreamEnd, false, 0
+	c.UpstreamOffset = upstreamEnd
+	c.Anchored = false
+	c.Horizon = 0
 }
 
 // IsOpened reports whether the flow has ever been opened at an upstream.
@@ -139,7 +144,8 @@ func (c *Cursor) IsOpened() bool { return !c.Fresh }
 // Begin points the flow at a target whose end offset is upstreamOffset. Sequence numbers start at 0.
 func (c *Cursor) Begin(now time.Time, to Target, upstreamOffset int64) {
 	if c.Position != c.Base {
-		c.Seed, c.Base = c.derive("from", c.Position), c.Position
+		c.Seed = c.derive("from", c.Position)
+		c.Base = c.Position
 	}
 	c.MoveTo(now, to, upstreamOffset)
 }
@@ -148,19 +154,28 @@ func (c *Cursor) Begin(now time.Time, to Target, upstreamOffset int64) {
 // numbers, because another gateway with the same records may start from a lower offset there and must number
 // them the same way.
 func (c *Cursor) MoveTo(now time.Time, to Target, upstreamOffset int64) {
-	c.Seed, c.First = cmp.Or(c.Seed, c.Producer), 0
+	c.Seed = cmp.Or(c.Seed, c.Producer)
+	c.First = 0
 	if c.Position != c.Base {
 		c.First = c.Position
 	}
-	c.AckedAt, c.Merged = now.UnixMilli(), false
-	c.Target, c.Fresh, c.Producer, c.ProducerEpoch = to, false, c.derive(to.Cluster, to.Topic, to.TopicID, to.Partition), 0
-	c.UpstreamOffset, c.Anchored, c.Horizon, c.InDoubt = upstreamOffset, false, 0, false
+	c.AckedAt = now.UnixMilli()
+	c.Merged = false
+	c.Target = to
+	c.Fresh = false
+	c.Producer = c.derive(to.Cluster, to.Topic, to.TopicID, to.Partition)
+	c.ProducerEpoch = 0
+	c.UpstreamOffset = upstreamOffset
+	c.Anchored = false
+	c.Horizon = 0
+	c.InDoubt = false
 }
 
 // BeginAssigned is like Begin, but uses a producer ID assigned by the upstream.
 func (c *Cursor) BeginAssigned(now time.Time, to Target, producer int64, epoch int16, upstreamOffset int64) {
 	c.Begin(now, to, upstreamOffset)
-	c.Producer, c.ProducerEpoch = producer, epoch
+	c.Producer = producer
+	c.ProducerEpoch = epoch
 }
 
 // derive returns a producer ID computed by hashing reason and the flow's seed.
@@ -192,7 +207,8 @@ func (c *Cursor) OffsetOf(sequence int32) int64 {
 func (c *Cursor) skipTo(to int64) Cursor {
 	after := c.next(to)
 	after.Seed = c.derive("skip", to)
-	after.Producer, after.Mask = after.Seed, c.Mask
+	after.Producer = after.Seed
+	after.Mask = c.Mask
 	return after
 }
 

@@ -322,7 +322,8 @@ func (d *Drainer) notifyAttempts() {
 	defer d.mu.Unlock()
 	now := d.cfg.Now()
 	if d.notifiedChecks < d.requestedChecks && now.Sub(d.notifiedAt).Abs() >= uplinkInterval {
-		d.notifiedChecks, d.notifiedAt = d.requestedChecks, now
+		d.notifiedChecks = d.requestedChecks
+		d.notifiedAt = now
 		close(d.checkDue)
 		d.checkDue = make(chan struct{})
 	}

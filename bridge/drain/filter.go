@@ -171,7 +171,8 @@ func (a *attempt) checkFilters() (bool, error) {
 		return true, nil
 	}
 	filters := a.filters.validFor(a.log)
-	current, span := a.cursor.Mask, filters.span(a.next)
+	current := a.cursor.Mask
+	span := filters.span(a.next)
 	end := min(span.To, a.next+maskRecords, a.end)
 	sendsNext := a.next < current.To && !current.skips(a.next)
 	switch {
@@ -229,7 +230,8 @@ func (a *attempt) buildMask(filters Filters, end int64) (mask, error) {
 		if err != nil {
 			break
 		}
-		m.To, run = min(end, h.NextOffset()), rest
+		m.To = min(end, h.NextOffset())
+		run = rest
 		scanned += len(stored)
 	}
 	m.Bits = string(bits[:(m.To-m.From+7)/8])
@@ -280,7 +282,8 @@ func (c *Cursor) maskedAhead() int64 { return c.Mask.countFrom(c.Position) }
 
 // rejectedOffsets returns the offsets of the records of f that the upstream has named in e.
 func (a *attempt) rejectedOffsets(f *inFlightBatch, e *Error) Range {
-	m, named := a.cursor.Mask, e.Records
+	m := a.cursor.Mask
+	named := e.Records
 	if a.traits.Unbatched {
 		return Range{From: named.From, To: a.cursor.NextSent(named.To)}
 	}

@@ -44,7 +44,8 @@ func (r *checkpoint) newFork(previous *checkpoint, end int64, log Log) *fork {
 		return previous.Fork
 	case end == k.At && (previous.Live.From >= end || max(previous.Live.Position, previous.Live.Mask.To) > end):
 		k.Flows = slices.DeleteFunc(previous.ranges(), func(f flowState) bool { return f.End <= end })
-		k.Flows, k.Abandoned = append(k.Flows, previous.Live), previous.Counts.Abandoned
+		k.Flows = append(k.Flows, previous.Live)
+		k.Abandoned = previous.Counts.Abandoned
 	}
 	return k
 }
@@ -76,7 +77,8 @@ func (r *checkpoint) undoSession(log Log) {
 		return
 	}
 	u := *r
-	u.Fork, u.Counts.Abandoned = nil, k.Abandoned
+	u.Fork = nil
+	u.Counts.Abandoned = k.Abandoned
 	u.removeMissing(k.At, 0) // the session's own records
 	u.UnknownEnd = max(min(u.UnknownEnd, k.At), k.UnknownEnd)
 	u.Ledger.truncate(k.At)
@@ -92,7 +94,9 @@ func (r *checkpoint) undoSession(log Log) {
 		u.Duplicates = u.Duplicates.with(&duplicateRange{From: k.At, To: end, Doubt: DoubtUnknown})
 	}
 	flows := k.join(u.ranges(), r.Live.Target)
-	u.Live, u.Older, u.Drained = flows[len(flows)-1], nil, nil
+	u.Live = flows[len(flows)-1]
+	u.Older = nil
+	u.Drained = nil
 	if shorter && u.Live.LogEpoch < 0 {
 		return // the flow below the fork was skipped, and without its epoch new records would count as skipped too
 	}
@@ -116,7 +120,8 @@ func (f *fork) hidesSentRecords(below []flowState) bool {
 	if len(below) == 0 {
 		return false
 	}
-	front, rest := below[len(below)-1], f.Flows[0]
+	front := below[len(below)-1]
+	rest := f.Flows[0]
 	cut := rest.From < f.At && front.End == f.At
 	sentBeyondFork := rest.Position > f.At || rest.InDoubt
 	onlyOpened := !rest.IsOpened() && front.Seed == rest.Seed // opening a flow derives its producer ID
@@ -138,7 +143,8 @@ func (f *fork) withUnknown(end int64) *fork {
 // join returns the ranges below the fork followed by the flows beyond it, the last of which is unbounded. A
 // flow that was cut at the fork is reassembled, and keeps the progress of both parts.
 func (f *fork) join(below []flowState, to Target) []flowState {
-	above, n := slices.Clone(f.Flows), len(below)-1
+	above := slices.Clone(f.Flows)
+	n := len(below) - 1
 	cut := len(above) == 0 || above[0].From < f.At
 	if len(above) == 0 {
 		above = []flowState{{From: f.At, Cursor: NewCursor(f.At)}}
@@ -152,9 +158,11 @@ func (f *fork) join(below []flowState, to Target) []flowState {
 			front.Mask = rest.Mask // a drained range has only a summary
 		}
 		if front.Position < f.At || rest.Position <= f.At || rest.Producer != front.Producer {
-			rest.Cursor, rest.InDoubt = front.Cursor, true
+			rest.Cursor = front.Cursor
+			rest.InDoubt = true
 		}
-		rest.From, below = front.From, below[:n]
+		rest.From = front.From
+		below = below[:n]
 	case rest.Position < f.At:
 		rest.Skip = max(rest.Skip, f.At) // an operator has skipped the range below the fork
 	}

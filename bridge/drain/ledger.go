@@ -85,7 +85,9 @@ func closestOmissions(sorted []status.Omission) (first, second int, distance int
 	previous := map[status.OmissionReason]int{}
 	for j, o := range sorted {
 		if i, ok := previous[o.Reason]; ok && o.From-sorted[i].To < distance {
-			first, second, distance = i, j, o.From-sorted[i].To
+			first = i
+			second = j
+			distance = o.From - sorted[i].To
 		}
 		previous[o.Reason] = j
 	}
@@ -102,7 +104,8 @@ func (l *ledger) truncate(end int64) {
 			kept = append(kept, o)
 		}
 	}
-	l.Omissions, l.Passed = kept, min(l.Passed, end)
+	l.Omissions = kept
+	l.Passed = min(l.Passed, end)
 }
 
 // use makes d the current destination, and reports whether the ledger has changed. The previous one has received
@@ -133,7 +136,8 @@ func (l *ledger) use(d status.Destination, position, logEnd int64) bool {
 
 // noteDestination adds the target of a new attempt to the ledger. before is the cursor as it was before the lookup.
 func (f *flow) noteDestination(traits Traits, before Cursor) {
-	target, logEnd := f.cursor.Target, f.log.EndOffset()
+	target := f.cursor.Target
+	logEnd := f.log.EndOffset()
 	d := status.Destination{Cluster: target.Cluster, Topic: target.Topic, From: min(f.position(), before.Position),
 		WithoutIDs: f.idsFor(&traits) == nil, LiveFirst: !f.isStrict()}
 	f.mu.Lock()
@@ -179,7 +183,8 @@ func Ledger(stored []byte, log Log, drained int64) (status.Ledger, bool) {
 		if b.From < b.To || hasExpired {
 			l.Branches = append(l.Branches, b)
 		}
-		epoch, end = previous, previousEnd
+		epoch = previous
+		end = previousEnd
 	}
 	return l, true
 }

@@ -67,7 +67,8 @@ func (a *attempt) mayLinger() bool {
 
 // linger updates lingerUntil for a batch of the given uncompressed size.
 func (a *attempt) linger(bytes int) {
-	now, interval := time.Now(), a.d.cfg.Linger
+	now := time.Now()
+	interval := a.d.cfg.Linger
 	isTrickle := float64(bytes) < worthBytes*interval.Seconds() && a.d.beat.count(0) < TrickleRate*interval.Seconds()
 	switch {
 	case !isTrickle || !a.mayLinger() || a.isFlushing():
@@ -89,7 +90,8 @@ func (a *attempt) isFlushing() bool { return a.flushTo > 0 || retry.IsReady(a.d.
 func (a *attempt) startFlush() {
 	hasBacklog := a.sentFull && len(a.inFlight) > 0 && a.fullAt == 0
 	if a.mayLinger() && !hasBacklog {
-		a.flushTo, a.lingerUntil = a.highWatermark(), time.Time{}
+		a.flushTo = a.highWatermark()
+		a.lingerUntil = time.Time{}
 	}
 }
 

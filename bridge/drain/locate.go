@@ -80,7 +80,8 @@ func (f *flow) asRange() flowState { return flowState{From: f.from, End: f.end, 
 
 // continueNumbered sets the cursor for an upstream that checks sequence numbers.
 func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, error) {
-	r, now := f.asRange(), f.d.cfg.Now()
+	r := f.asRange()
+	now := f.d.cfg.Now()
 	newTarget := true
 	switch {
 	case !r.IsOpened() || r.isUnnumbered():
@@ -128,7 +129,8 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, e
 	f.senders.lookedUp = found.Producer
 	f.senders.unknownEnd = 0
 	if found.unknown {
-		f.senders.wasUnknown, f.senders.unknownEnd = true, d.end
+		f.senders.wasUnknown = true
+		f.senders.unknownEnd = d.end
 	}
 	if found.Position > r.Position {
 		f.saveLazily() // there may be no more records, and previous replicas free their logs based on the stored cursor
@@ -190,7 +192,8 @@ func (f *flow) reportUnopened() {
 	var unknown []Range
 	f.mu.Lock()
 	for _, later := range append(slices.Clone(f.older), f.live) {
-		first, end := max(later.stored.reached(), f.log.StartOffset()), min(later.end, f.inheritedEnd)
+		first := max(later.stored.reached(), f.log.StartOffset())
+		end := min(later.end, f.inheritedEnd)
 		if later.end > f.end && !later.stored.IsOpened() && first < end {
 			unknown = append(unknown, Range{From: first, To: end})
 		}
@@ -207,7 +210,8 @@ func (f *flow) reportUnopened() {
 // A record that was ever unknown only seems absent: it may lie before the resent batches, where no scan looks, and
 // the broker may have acknowledged a copy's batch with that offset. It resolves only the flows that were reported.
 func (f *flow) onAck() {
-	f.seqErrors, f.senders.acked = sequenceErrors{}, f.cursor.Producer
+	f.seqErrors = sequenceErrors{}
+	f.senders.acked = f.cursor.Producer
 	if f.senders.wasUnknown {
 		return
 	}
@@ -275,7 +279,8 @@ func (f *flow) markSentDrained(before Cursor) {
 	if f.from < before.Position {
 		r := f.checkpoint()
 		r.addDrained(flowState{From: f.from, End: before.Position, Cursor: before})
-		f.drained, f.ledger = r.Drained, r.Ledger
+		f.drained = r.Drained
+		f.ledger = r.Ledger
 	}
 	f.from = min(before.Position, f.cursor.Position) // another gateway may have sent the records between the two positions
 	f.stored.From = f.from
@@ -302,7 +307,8 @@ func (f *flow) leaveDeletedTopic(ctx context.Context, l *lookup) error {
 	}
 	f.reportDuplicates(s.first, s.next, DoubtRecreated)
 	f.clearLastAcked()
-	f.cursor.Target, f.cursor.First = l.up.Target, s.first
+	f.cursor.Target = l.up.Target
+	f.cursor.First = s.first
 	s.moveCursor(&f.cursor)
 	if front.End = min(s.first, f.end); front.Position >= front.End {
 		return nil
@@ -331,9 +337,13 @@ func (l *lookup) scanNewTopic(ctx context.Context, r *flowState) (scanResult, er
 // fromStart returns r reset to an unopened range that starts at its first stored record.
 func (p *partition) fromStart(r flowState) flowState {
 	r.Position = min(max(r.From, p.log.StartOffset()), r.End)
-	r.Fresh, r.InDoubt, r.Anchored, r.Horizon = true, false, false, 0
+	r.Fresh = true
+	r.InDoubt = false
+	r.Anchored = false
+	r.Horizon = 0
 	if !r.Mask.IsZero() { // it may not cover the start
-		r.Seed, r.Mask = r.derive("unmasked"), mask{}
+		r.Seed = r.derive("unmasked")
+		r.Mask = mask{}
 	}
 	return r
 }
@@ -433,14 +443,22 @@ func (f *flow) resend(lost []flowState, from int64) error {
 		flows = append(flows, again)
 	}
 	err := f.put(func() (undo func()) {
-		older, drained, before, stored := f.older, f.drained, f.from, f.stored
-		f.from, f.stored.From = from, from
+		older := f.older
+		drained := f.drained
+		before := f.from
+		stored := f.stored
+		f.from = from
+		f.stored.From = from
 		f.store()
 		f.older = append(slices.Clone(older), flows...)
 		slices.SortFunc(f.older, func(a, b *flow) int { return a.stored.compare(b.stored) })
 		f.drained = slices.DeleteFunc(slices.Clone(drained), func(r flowState) bool { return slices.ContainsFunc(lost, r.sameOffsets) })
 		return func() {
-			f.older, f.drained, f.from, f.stored, f.lastAcked = older, drained, before, stored, ackedRange{}
+			f.older = older
+			f.drained = drained
+			f.from = before
+			f.stored = stored
+			f.lastAcked = ackedRange{}
 		}
 	})
 	if err != nil {

@@ -115,7 +115,8 @@ func (l *lookup) findProducer(ctx context.Context, c *Cursor) (p ProducerState, 
 		if err != nil && !errors.Is(err, ErrUnavailable) {
 			return p, false, err
 		}
-		l.hasListed, l.canList = true, err == nil
+		l.hasListed = true
+		l.canList = err == nil
 	}
 	for _, p := range l.producers {
 		if p.ID == c.Producer && p.Epoch == c.ProducerEpoch && p.LastSequence >= 0 {
@@ -147,13 +148,15 @@ func (l *lookup) followProducer(ctx context.Context, f *lookupResult, p Producer
 	added := f.Mask.rank(position) - f.Mask.rank(f.Position)
 	switch {
 	case position < f.Position || f.UpstreamOffset > l.end: // new batches may get lower offsets than earlier ones had
-		f.UpstreamOffset, f.Horizon = l.end, l.end
+		f.UpstreamOffset = l.end
+		f.Horizon = l.end
 	case f.UpstreamOffset+added > l.end: // the broker hides its log end, and has listed unreplicated records
 		f.Horizon = unknownOffset
 	default:
 		f.Horizon = max(f.Horizon, l.end)
 	}
-	f.Position, f.Anchored = position, false
+	f.Position = position
+	f.Anchored = false
 	return nil
 }
 
@@ -184,11 +187,15 @@ func (l *lookup) readBounds(ctx context.Context) error {
 		b, err = l.up.Reader.Bounds(ctx)
 	}
 	if errors.Is(err, ErrUnavailable) {
-		l.end, l.hasBounds = unknownOffset, true
-		l.cannotRead, l.cannotScan = true, true
+		l.end = unknownOffset
+		l.hasBounds = true
+		l.cannotRead = true
+		l.cannotScan = true
 		return nil
 	}
-	l.start, l.end, l.hasBounds = min(b.LogStart, b.HighWatermark), b.HighWatermark, err == nil
+	l.start = min(b.LogStart, b.HighWatermark)
+	l.end = b.HighWatermark
+	l.hasBounds = err == nil
 	return err
 }
 
@@ -256,7 +263,9 @@ func (l *lookup) followLease(ctx context.Context, f *lookupResult, d doubtScope)
 		return true, nil
 	}
 	ahead := f.flowState
-	ahead.Position, ahead.UpstreamOffset, ahead.Anchored = entry.Position, entry.UpstreamOffset, entry.Anchored
+	ahead.Position = entry.Position
+	ahead.UpstreamOffset = entry.UpstreamOffset
+	ahead.Anchored = entry.Anchored
 	ahead.Horizon = 0
 	intact, err := l.hasLastAcked(ctx, &ahead)
 	if intact {
@@ -422,7 +431,8 @@ func (l *lookup) listsProducerAsOldAs(timestamp int64) bool {
 // searchAfterLoss searches for a flow's last batch when the last acknowledged one is no longer at its offset,
 // or its offset is unknown.
 func (l *lookup) searchAfterLoss(ctx context.Context, f *lookupResult, d doubtScope) error {
-	until, pivot := max(f.Position, d.end), min(f.UpstreamOffset, l.end)
+	until := max(f.Position, d.end)
+	pivot := min(f.UpstreamOffset, l.end)
 	var before, after scanResult
 	var err error
 	mayBeDeleted := pivot < l.start
@@ -483,7 +493,8 @@ func (l *lookup) includeMerged(ctx context.Context, f *lookupResult) error {
 		return err
 	}
 	end := max(f.Position, f.Mask.To)
-	f.flowState, f.intactBelow = l.fromStart(f.flowState), 0
+	f.flowState = l.fromStart(f.flowState)
+	f.intactBelow = 0
 	if s.isFound() || l.isPartial(s) || truncated {
 		l.reportUnknown(f, end)
 	}

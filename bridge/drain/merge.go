@@ -126,7 +126,9 @@ func (a *attempt) isAccumulating() bool {
 // onSent ends the wait for more records once p has been sent. If p was full, the records after it may have
 // been lingering too, so they keep their deadline.
 func (a *attempt) onSent(p *outBatch) {
-	a.fullAt, a.sentAt, a.sentFull = 0, time.Now(), p.full
+	a.fullAt = 0
+	a.sentAt = time.Now()
+	a.sentFull = p.full
 	a.d.beat.count(p.header.Count)
 	a.sizing.unmerged = max(0, a.sizing.unmerged-1)
 	if !p.full || a.next >= a.highWatermark() {

@@ -101,8 +101,10 @@ func (a *attempt) tryPrepare() (bool, error) {
 // options returns the options for building the next batch.
 func (a *attempt) options() rebatch.Options {
 	o := a.bounds()
-	o.IDs, o.Envelope = a.idsFor(&a.traits), a.d.cfg.Envelope
-	o.Codecs, o.Uncompressed = a.traits.Codecs, a.traits.Unbatched
+	o.IDs = a.idsFor(&a.traits)
+	o.Envelope = a.d.cfg.Envelope
+	o.Codecs = a.traits.Codecs
+	o.Uncompressed = a.traits.Unbatched
 	o.StreamCodec = a.d.cfg.CodecFor(a.log.Partition().Stream)
 	o.Times = a.acceptedTimes()
 	if !a.cursor.Mask.IsZero() {
@@ -120,7 +122,8 @@ func (a *attempt) bounds() rebatch.Options {
 		end = min(end, a.filteredEnd)
 	}
 	if sent, ok := a.unacked.containing(a.next); ok {
-		end, o.Merge = min(end, sent.end), sent.merge
+		end = min(end, sent.end)
+		o.Merge = sent.merge
 		o.OriginalTime = o.OriginalTime && sent.hasTimes // with an added header, fewer records would fit
 	} else {
 		o.Merge = a.merge(o.MaxBytes)
@@ -144,7 +147,8 @@ func (a *attempt) buildFromChunk(h *batch.Header) (bool, error) {
 	}
 	a.setTimes(a.traits.Times)
 	c := a.chunk
-	run, o := c.rest, a.options()
+	run := c.rest
+	o := a.options()
 	o.Uncorrected = h.ClockUnset() && !a.traits.Untimed // all batches of a span have the same ClockUnset
 	span := o.Span(run)
 	full := span.Full
@@ -188,7 +192,8 @@ func (a *attempt) build(run []byte, o rebatch.Options) (rebatch.OutBatch, error)
 	out, err := a.d.cfg.Shaper.Next(run, scratch, o)
 	if err == nil && out.Header.Count == 1 && o.MaxBytes != a.traits.MaxBytes {
 		// The learned limit is only a guess, so a single record must not lose headers to fit under it.
-		o.MaxRecords, o.MaxBytes = 1, a.traits.MaxBytes
+		o.MaxRecords = 1
+		o.MaxBytes = a.traits.MaxBytes
 		out, err = a.d.cfg.Shaper.Next(run, scratch, o)
 	}
 	if err != nil || !out.Copied || cap(out.Bytes) != cap(scratch) {
@@ -207,7 +212,9 @@ func (a *attempt) upstreamTime() time.Time { return a.d.cfg.Now().Add(-a.traits.
 // match where it ends. Without this check, a bug in package rebatch could lose records. oldest is the lowest
 // MaxTimestamp of the stored batches it contains, as sent.
 func checkOutBatch(p *rebatch.OutBatch, run []byte, o *rebatch.Options) (oldest int64, err error) {
-	from, used, end := o.From, 0, p.Header.NextOffset()
+	from := o.From
+	used := 0
+	end := p.Header.NextOffset()
 	oldest = math.MaxInt64
 	for next := from; next < end; {
 		h, err := batch.ParseHeader(run[used:])

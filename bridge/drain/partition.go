@@ -120,9 +120,17 @@ func (p *partition) load() error {
 		}
 	}
 	started := r.begin(p.session, p.log)
-	p.paused, p.counts, p.seeds, p.drained = r.Paused, r.Counts, r.Seeds, r.Drained
-	p.times, p.fork, p.lastAcked, p.duplicates = r.Times, r.Fork, r.LastAcked, r.Duplicates
-	p.filters, p.ledger, p.unknownEnd = r.Filters, r.Ledger, r.UnknownEnd
+	p.paused = r.Paused
+	p.counts = r.Counts
+	p.seeds = r.Seeds
+	p.drained = r.Drained
+	p.times = r.Times
+	p.fork = r.Fork
+	p.lastAcked = r.LastAcked
+	p.duplicates = r.Duplicates
+	p.filters = r.Filters
+	p.ledger = r.Ledger
+	p.unknownEnd = r.UnknownEnd
 	p.live = newFlow(p, Live, r.Live)
 	p.live.end = math.MaxInt64
 	p.live.updateView() // the status depends on end
@@ -199,7 +207,8 @@ func (p *partition) moveToDrained(f *flow) {
 	p.older = slices.DeleteFunc(slices.Clone(p.older), func(o *flow) bool { return o == f })
 	r := p.checkpoint()
 	r.addDrained(f.asRange())
-	p.drained, p.ledger = r.Drained, r.Ledger
+	p.drained = r.Drained
+	p.ledger = r.Ledger
 	b := r.encode()
 	p.mu.Unlock()
 	p.assertValid(r)
@@ -252,7 +261,8 @@ func (d *Drainer) notifyOlderLog(p *partition) {
 // hasPendingOlderLog reports whether an older log of the partition has records to send or resend.
 func (d *Drainer) hasPendingOlderLog(id metadata.PartitionID) bool {
 	d.mu.Lock()
-	partitions, requestedChecks := slices.Clone(d.ordered), d.requestedChecks
+	partitions := slices.Clone(d.ordered)
+	requestedChecks := d.requestedChecks
 	d.mu.Unlock()
 	return slices.ContainsFunc(partitions, func(o *partition) bool { return isOlder(o.id, id) && o.hasPendingWork(requestedChecks) })
 }

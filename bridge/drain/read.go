@@ -42,7 +42,8 @@ func (a *attempt) nextStored() (h batch.Header, ok bool, err error) {
 // read reads the next chunk. It returns false if there are no records to read yet, or no memory for them.
 func (a *attempt) read() (bool, error) {
 	for {
-		start, hw := a.log.StartOffset(), a.highWatermark()
+		start := a.log.StartOffset()
+		hw := a.highWatermark()
 		if start > a.next && len(a.inFlight) == 0 {
 			if err := a.omitMissing(min(start, a.end), status.OmittedDropped, "retention has deleted them"); err != nil {
 				return false, err
@@ -66,8 +67,10 @@ func (a *attempt) read() (bool, error) {
 		}
 		if err == nil && len(buf) > 0 {
 			a.chunk = newChunk(buf, a.ticket, &a.d.pool)
-			a.chunk.next, a.chunk.end = cmp.Or(batch.EndOffset(a.chunk.buf), a.next), hw
-			a.ticket, a.repairWait.reason = nil, ""
+			a.chunk.next = cmp.Or(batch.EndOffset(a.chunk.buf), a.next)
+			a.chunk.end = hw
+			a.ticket = nil
+			a.repairWait.reason = ""
 			return true, nil
 		}
 		a.d.pool.put(buf)
@@ -103,7 +106,8 @@ func (a *attempt) readRun(hw int64) ([]byte, error) {
 	var y retry.Yielder
 	for added := run; err == nil && len(added) > 0; {
 		y.Yield()
-		next, span := batch.EndOffset(added), o.Span(run)
+		next := batch.EndOffset(added)
+		span := o.Span(run)
 		space := metadata.MaxBatchBytes - readHeadroom - len(run)
 		if span.Full || next >= hw || space < minReadBytes {
 			break

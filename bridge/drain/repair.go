@@ -67,7 +67,9 @@ func (a *attempt) repair(lost *segstore.CorruptError) error {
 		w.reason = ""
 		return lost
 	case state == repair.Repaired && !again:
-		w.reason, w.first, w.last = "", lost.FirstOffset, lost.LastOffset
+		w.reason = ""
+		w.first = lost.FirstOffset
+		w.last = lost.LastOffset
 		return nil
 	}
 	return a.awaitRecords(fmt.Sprintf("the local disk lost records %d to %d; waiting for another replica to restore them", lost.FirstOffset, lost.LastOffset))

@@ -69,7 +69,10 @@ func (b *scanBudget) isSpent(maxBytes int64) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if time.Since(b.since) >= ScanPeriod {
-		b.since, b.bytes, b.time, b.failed = time.Now(), 0, 0, 0
+		b.since = time.Now()
+		b.bytes = 0
+		b.time = 0
+		b.failed = 0
 		b.fruitless.Store(0)
 	}
 	isLate := b.time >= MaxScanTime && b.fruitless.Load() >= minScanBytes
@@ -82,7 +85,8 @@ var errPaced = errors.New("a scan is waiting for the limiter")
 // mayScan reports whether the budget allows another fetch. It returns errPaced if the limiter is closed
 // before the lookup's first fetch.
 func (l *lookup) mayScan(offset int64) (bool, error) {
-	limiter, maxBytes := l.d.cfg.Limiter.Status(), int64(MaxScanBytes)
+	limiter := l.d.cfg.Limiter.Status()
+	maxBytes := int64(MaxScanBytes)
 	if !limiter.Open && l.read == 0 {
 		return false, errPaced
 	}
@@ -158,13 +162,17 @@ func (s scanResult) followedBy(later scanResult) scanResult {
 	if later.next >= max(s.next, 1) {
 		return later
 	}
-	s.hasGaps, s.hasAnonymous = s.hasGaps || later.hasGaps, s.hasAnonymous || later.hasAnonymous
+	s.hasGaps = s.hasGaps || later.hasGaps
+	s.hasAnonymous = s.hasAnonymous || later.hasAnonymous
 	return s
 }
 
 // moveCursor moves c past the last record found.
 func (s scanResult) moveCursor(c *Cursor) {
-	c.Position, c.UpstreamOffset, c.Anchored, c.Horizon = s.next, s.end, true, 0
+	c.Position = s.next
+	c.UpstreamOffset = s.end
+	c.Anchored = true
+	c.Horizon = 0
 }
 
 // add records a batch of the flow with cursor c. If c is nil, it only records that a batch was found.
@@ -178,7 +186,10 @@ func (s *scanResult) add(c *Cursor, h *batch.Header) {
 		s.first = first
 	}
 	if next := c.OffsetOf(h.Producer.Sequence + h.LastOffsetDelta + 1); next >= s.next { // compaction lowers the record count, but not the offset delta
-		s.next, s.end, s.hasGaps, s.hasAnonymous = next, h.NextOffset(), false, false
+		s.next = next
+		s.end = h.NextOffset()
+		s.hasGaps = false
+		s.hasAnonymous = false
 	}
 }
 
@@ -198,17 +209,20 @@ func (l *lookup) scan(ctx context.Context, c *Cursor, from, to, until int64) (s 
 		}
 		if len(headers) == 0 {
 			s.wasPartial = l.isPartial(s)
-			s.hasGaps, s.stoppedAt = true, from
+			s.hasGaps = true
+			s.stoppedAt = from
 			break
 		}
 		for i := 0; i < len(headers) && from < to; i++ {
 			h := &headers[i]
 			s.hasGaps = s.hasGaps || h.BaseOffset > from // compaction has removed batches
-			from, l.servesIDs = h.NextOffset(), l.servesIDs || h.Producer.ID >= 0
+			from = h.NextOffset()
+			l.servesIDs = l.servesIDs || h.Producer.ID >= 0
 			switch {
 			case h.BaseOffset >= to:
 			case h.Producer.ID < 0:
-				l.hasAnonymous, s.hasAnonymous = true, true
+				l.hasAnonymous = true
+				s.hasAnonymous = true
 			case c == nil || c.hasSent(h):
 				s.add(c, h)
 				l.maxFruitless = min(l.maxFruitless, shortScanBytes) // leave enough for scanInDoubt to skip ahead again
@@ -226,7 +240,10 @@ func (l *lookup) scan(ctx context.Context, c *Cursor, from, to, until int64) (s 
 // outage. Unless someone is known to have sent them, it looks only where a batch in flight would be: after the
 // previous batch, and among the records of its own time. Timestamps may be wrong, so the rest stays unknown.
 func (l *lookup) scanInDoubt(ctx context.Context, c *Cursor, from int64, d doubtScope, thorough bool) (partial bool, err error) {
-	defer func() { l.maxFruitless, l.mustReach = 0, 0 }()
+	defer func() {
+		l.maxFruitless = 0
+		l.mustReach = 0
+	}()
 	if !d.knownSent {
 		l.maxFruitless = shortScanBytes
 	}
@@ -253,7 +270,9 @@ func (l *lookup) scanInDoubt(ctx context.Context, c *Cursor, from int64, d doubt
 			return true, err
 		}
 		if floor > s.stoppedAt {
-			from, skipped, l.maxFruitless = floor, true, 2*shortScanBytes
+			from = floor
+			skipped = true
+			l.maxFruitless = 2 * shortScanBytes
 			continue
 		}
 		if !thorough {
@@ -262,7 +281,8 @@ func (l *lookup) scanInDoubt(ctx context.Context, c *Cursor, from int64, d doubt
 		if l.mustReach, err = l.scanCeiling(ctx, c, next); err != nil || l.mustReach <= s.stoppedAt {
 			return true, err
 		}
-		from, skipped = s.stoppedAt, skipped || s.wasPartial
+		from = s.stoppedAt
+		skipped = skipped || s.wasPartial
 	}
 }
 
@@ -308,7 +328,8 @@ func (l *lookup) fetch(ctx context.Context, c *Cursor, offset int64, single bool
 	}
 	switch took := time.Since(start); {
 	case errors.Is(err, ErrUnavailable):
-		l.cannotRead, l.cannotScan = true, true
+		l.cannotRead = true
+		l.cannotScan = true
 		return nil, nil
 	case single:
 	case err != nil:
@@ -331,7 +352,8 @@ func (l *lookup) scanBackward(ctx context.Context, r *flowState, to int64) (s sc
 		var before scanResult
 		from := max(floor, to-span)
 		before, err = l.scan(ctx, &r.Cursor, from, to, math.MaxInt64)
-		s, to = before.followedBy(s), from
+		s = before.followedBy(s)
+		to = from
 	}
 	s.hasGaps = s.hasGaps || truncated && !s.isFound()
 	return s, err

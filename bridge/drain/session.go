@@ -80,7 +80,8 @@ func (r *checkpoint) begin(t ProducerSession, log Log) bool {
 		r.Counts = previous.Counts // the log is new: its previous records were orphaned, not lost
 	}
 	if old := r.Live; old.From < at {
-		old.End, old.Skip = at, min(old.Skip, at) // the log may now have different records from this offset onward
+		old.End = at
+		old.Skip = min(old.Skip, at) // the log may now have different records from this offset onward
 		if old.Position >= at {
 			r.addDrained(old)
 		} else if !r.addRange(old) {
@@ -107,7 +108,9 @@ func (r *checkpoint) lacksProducer() bool { return r.Live.LogEpoch < 0 && !r.Liv
 // records. The ID depends on the last batch, so copies of a disk get the same ID unless records have been
 // added since the copy was made.
 func (r *checkpoint) assignProducer(storeID string, log Log) bool {
-	p, begin, end := log.Partition(), max(r.Live.Position, log.StartOffset()), log.HighWatermark()
+	p := log.Partition()
+	begin := max(r.Live.Position, log.StartOffset())
+	end := log.HighWatermark()
 	if begin >= end {
 		return false
 	}
@@ -134,7 +137,8 @@ func (r *checkpoint) splitByEpoch(session int32, log Log) {
 		found, foundEnd := log.EndOffsetForEpoch(epoch - 1)
 		begin := max(foundEnd, from)
 		flow := flowState{From: begin, End: end, Cursor: r.Live.next(begin)}
-		flow.LogEpoch, flow.Seed = epoch, deriveSeed(r.Seeds.at(epoch), epoch, begin)
+		flow.LogEpoch = epoch
+		flow.Seed = deriveSeed(r.Seeds.at(epoch), epoch, begin)
 		if flow.Producer = flow.Seed; epoch == session {
 			flow.End = 0
 			r.Live = flow
@@ -146,7 +150,8 @@ func (r *checkpoint) splitByEpoch(session int32, log Log) {
 		if found < 0 || begin == from {
 			return
 		}
-		end, epoch = begin, found
+		end = begin
+		epoch = found
 	}
 }
 
@@ -203,7 +208,10 @@ func (r *checkpoint) addRange(f flowState) bool {
 	for i := len(all) - 1; len(all) > maxRanges && i > 0; i-- {
 		if a, b := &all[i-1], &all[i]; isUntouched(a) && isUntouched(b) && a.End == b.From {
 			b.Seed = b.derive("one of two", a.From)
-			b.From, b.Position, b.Base, b.Skip = a.From, a.Position, a.Position, max(a.Skip, b.Skip)
+			b.From = a.From
+			b.Position = a.Position
+			b.Base = a.Position
+			b.Skip = max(a.Skip, b.Skip)
 			all = slices.Delete(all, i-1, i)
 		}
 	}
@@ -220,7 +228,10 @@ func (r *checkpoint) addDrained(f flowState) {
 	if f.From >= f.End {
 		return
 	}
-	f.Position, f.InDoubt, f.Skip, f.AckedAt = f.End, false, 0, 0
+	f.Position = f.End
+	f.InDoubt = false
+	f.Skip = 0
+	f.AckedAt = 0
 	r.Ledger.omitMasked(f, f.End)
 	f.Mask = f.Mask.summary(f.Base, f.End)
 	at, _ := slices.BinarySearchFunc(r.Drained, f, flowState.compare)
@@ -228,7 +239,8 @@ func (r *checkpoint) addDrained(f flowState) {
 	for limit := max(1, min(MaxDrained, maxRanges-len(r.Older))); len(all) > limit; {
 		i := r.smallestPair(all)
 		if i >= 0 {
-			all[i+1].From, all[i+1].Merged = all[i].From, true
+			all[i+1].From = all[i].From
+			all[i+1].Merged = true
 		} else if len(all) <= MaxDrained {
 			break
 		}
@@ -240,7 +252,8 @@ func (r *checkpoint) addDrained(f flowState) {
 // smallestPair returns the index of the first of two neighboring drained ranges that can be merged, or -1. It
 // picks the pair with the fewest records, because all of them are resent if the upstream loses any.
 func (r *checkpoint) smallestPair(drained []flowState) int {
-	best, fewest := -1, int64(math.MaxInt64)
+	best := -1
+	fewest := int64(math.MaxInt64)
 	for i := range len(drained) - 1 {
 		a, b := &drained[i], &drained[i+1]
 		isBetween := func(o flowState) bool { return a.From < o.From && o.From < b.From }
@@ -252,7 +265,8 @@ func (r *checkpoint) smallestPair(drained []flowState) int {
 		storedLater := max(a.UpstreamOffset, a.Horizon) <= end        // so if b is intact, a is too
 		revealsLoss := storedLater && (b.hasAcked() || !a.hasAcked()) // all records of b may have been skipped
 		if records := b.End - a.From; areNeighbors && revealsLoss && records < fewest {
-			best, fewest = i, records
+			best = i
+			fewest = records
 		}
 	}
 	return best

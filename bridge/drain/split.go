@@ -87,10 +87,12 @@ func (p *partition) ranges() int {
 // split splits the live flow at splitAt. The records below that offset become a range that keeps the producer
 // ID, and the live flow continues from there under a new one. Both are stored in a single write.
 func (f *flow) split() error {
-	first, at := f.cursor.Position, f.splitAt
+	first := f.cursor.Position
+	at := f.splitAt
 	next := f.cursor.next(at)
 	older := newFlow(f.partition, Backfill, flowState{From: f.from, End: at, Cursor: f.cursor})
-	older.senders, older.sent = f.senders, f.sent
+	older.senders = f.senders
+	older.sent = f.sent
 	older.durable, older.storedInDoubt = older.cursor.identity(), older.cursor.InDoubt // true once put has succeeded
 	err := f.put(func() (undo func()) {
 		was := f.stored

@@ -156,10 +156,13 @@ func (f *flow) setState(state, reason string) {
 	if f.view.State != state {
 		f.view.since = f.d.cfg.Now()
 	}
-	f.view.State, f.view.Reason = state, reason
+	f.view.State = state
+	f.view.Reason = reason
 	if state == status.DrainRetrying || state == status.DrainStopped {
-		f.view.FailedAt, f.view.failure = f.d.cfg.Now(), reason
-		f.growth.failedAt, f.growth.failure = time.Now(), reason
+		f.view.FailedAt = f.d.cfg.Now()
+		f.view.failure = reason
+		f.growth.failedAt = time.Now()
+		f.growth.failure = reason
 	}
 	f.mu.Unlock()
 	switch {
@@ -364,7 +367,8 @@ func newFlow(p *partition, kind Flow, r flowState) *flow {
 		f.senders.predecessor = f.cursor.Producer
 		f.expectLateRequests() // from the gateway that drained the partition before
 	}
-	f.view.State, f.view.since = status.DrainConnecting, p.d.cfg.Now()
+	f.view.State = status.DrainConnecting
+	f.view.since = p.d.cfg.Now()
 	if f.cursor.Target.Topic != "" {
 		f.view.target = f.cursor.Target.String()
 	}
@@ -373,9 +377,14 @@ func newFlow(p *partition, kind Flow, r flowState) *flow {
 
 // begin installs a new cursor and resets the state that belonged to the previous one.
 func (f *flow) begin(c Cursor) {
-	f.cursor, f.skipFrom = c, c.Position
-	f.durable, f.storedInDoubt = identity{}, false
-	f.seqErrors, f.suspects, f.rejectedRun, f.unacked = sequenceErrors{}, Range{}, rejectedRun{}, nil
+	f.cursor = c
+	f.skipFrom = c.Position
+	f.durable = identity{}
+	f.storedInDoubt = false
+	f.seqErrors = sequenceErrors{}
+	f.suspects = Range{}
+	f.rejectedRun = rejectedRun{}
+	f.unacked = nil
 	f.updateView()
 }
 
@@ -523,7 +532,8 @@ func (f *flow) attempt(ctx context.Context) error {
 	f.mu.Unlock()
 	f.publish()
 	a := newAttempt(f, sender)
-	a.checked, a.checkDue = requestedChecks, checkDue
+	a.checked = requestedChecks
+	a.checkDue = checkDue
 	defer a.close()
 	return a.run(ctx)
 }
@@ -714,7 +724,8 @@ func (a *attempt) run(ctx context.Context) error {
 		case <-a.pacing.granted():
 		case <-a.wake.C:
 		case <-lingerEnded:
-			lingerEnded, a.lingerUntil = nil, time.Time{}
+			lingerEnded = nil
+			a.lingerUntil = time.Time{}
 		case <-a.aging.timer.C:
 		case <-a.repairWait.ended:
 			a.repairWait.retry()
@@ -933,7 +944,8 @@ func (a *attempt) acknowledge(f inFlightBatch, upstreamOffset int64) {
 	a.cursor.Position = f.next()
 	a.cursor.AckedAt = now.UnixMilli()
 	if a.cursor.Anchored = upstreamOffset >= 0; a.cursor.Anchored {
-		a.cursor.UpstreamOffset, a.cursor.Horizon = upstreamOffset, 0
+		a.cursor.UpstreamOffset = upstreamOffset
+		a.cursor.Horizon = 0
 	}
 	a.d.meter.add(now, f.records(), int64(f.bytes))
 	a.meter.add(now, f.records(), int64(f.bytes))
@@ -963,7 +975,8 @@ func (a *attempt) acknowledgePart(f inFlightBatch, failure error) {
 	}
 	records := a.cursor.Mask.rank(part.Next) - a.cursor.Mask.rank(f.first())
 	f.bytes = int(int64(f.bytes) * records / f.records())
-	f.header.Count, f.header.LastOffsetDelta = int32(records), int32(part.Next-f.first()-1)
+	f.header.Count = int32(records)
+	f.header.LastOffsetDelta = int32(part.Next - f.first() - 1)
 	a.acknowledge(f, -1)
 }
 
@@ -981,7 +994,8 @@ func (a *attempt) onTimer() {
 	case a.unsaved > 0:
 		a.save()
 	case a.idleInDoubt() && a.isPositionCertain():
-		a.cursor.InDoubt, a.storedInDoubt = false, false
+		a.cursor.InDoubt = false
+		a.storedInDoubt = false
 		a.saveLazily()
 	}
 }
@@ -1113,7 +1127,8 @@ func (a *attempt) handleFailure(ctx context.Context, f inFlightBatch, failure er
 	}
 	switch KindOf(failure) {
 	case Rejected:
-		a.unacked, a.sent = nil, max(a.sentBefore, a.cursor.Position) // the broker has stored none of these batches
+		a.unacked = nil // the broker has stored none of these batches
+		a.sent = max(a.sentBefore, a.cursor.Position)
 		return a.handleRejection(f, failure)
 	case Recode:
 		return a.changeCodec(f, failure)
@@ -1126,7 +1141,8 @@ func (a *attempt) handleFailure(ctx context.Context, f inFlightBatch, failure er
 // changeCodec returns errRejected if the upstream supports other codecs than that of f, so that the next
 // attempt uses one of them. Otherwise the failure needs an operator.
 func (a *attempt) changeCodec(f inFlightBatch, failure error) error {
-	codec, supported := f.header.Codec(), a.sender.Traits().Codecs
+	codec := f.header.Codec()
+	supported := a.sender.Traits().Codecs
 	if codec != metadata.CodecNone && len(supported) > 0 && !slices.Contains(supported, codec) {
 		a.logger.Info("the upstream does not support this codec: switching to another", "codec", codec, "error", failure)
 		return errRejected
@@ -1261,7 +1277,8 @@ func (r *sequenceErrors) exhausted() bool { return r.count > 2 }
 // handleSequenceError switches the flow to a new producer ID if the upstream has rejected a sequence number and
 // the lookup did not explain why.
 func (f *flow) handleSequenceError(ctx context.Context, l *lookup, found lookupResult) error {
-	r, c := &f.seqErrors, f.cursor
+	r := &f.seqErrors
+	c := f.cursor
 	unexplained := r.pending && r.position == c.Position && !found.listed
 	switch {
 	case !unexplained:
@@ -1408,7 +1425,8 @@ func (f *flow) omitRecords(after Cursor, counted Tallies) error {
 	}
 	before := f.cursor
 	f.mu.Lock()
-	from, drained := f.from, f.drained
+	from := f.from
+	drained := f.drained
 	f.mu.Unlock()
 	f.cursor = after
 	f.markSentDrained(before)
@@ -1417,7 +1435,9 @@ func (f *flow) omitRecords(after Cursor, counted Tallies) error {
 	if err != nil {
 		f.cursor = before
 		f.mu.Lock()
-		f.from, f.stored.From, f.drained = from, from, drained
+		f.from = from
+		f.stored.From = from
+		f.drained = drained
 		f.mu.Unlock()
 	}
 	f.publish()

@@ -62,7 +62,8 @@ func (p *partition) status(now time.Time) status.PartitionDrain {
 	}
 	for i, f := range append(slices.Clone(p.older), p.live) {
 		v := f.view.FlowStatus
-		v.Kind, v.To = f.kind, f.end
+		v.Kind = f.kind
+		v.To = f.end
 		v.Lag = max(0, min(hw, v.To)-v.Position)
 		if f.kind == Live {
 			v.To = -1
@@ -72,7 +73,9 @@ func (p *partition) status(now time.Time) status.PartitionDrain {
 			v.Reason = f.view.failure
 		}
 		if s.State == "" || severity[v.State] > severity[s.State] {
-			s.State, s.Reason, s.Since = v.State, v.Reason, f.view.since
+			s.State = v.State
+			s.Reason = v.Reason
+			s.Since = f.view.since
 		}
 		if s.Target == "" {
 			s.Target = f.view.target
@@ -106,9 +109,12 @@ func (f *flow) updateView() {
 	defer f.mu.Unlock()
 	v := &f.view
 	if position := min(f.cursor.reached(), f.end); position != v.Position {
-		v.Position, v.FailedAt, v.failure = position, time.Time{}, ""
+		v.Position = position
+		v.FailedAt = time.Time{}
+		v.failure = ""
 	}
-	v.producer, v.InDoubt = f.cursor.Producer, f.cursor.InDoubt
+	v.producer = f.cursor.Producer
+	v.InDoubt = f.cursor.InDoubt
 }
 
 // flowView is the part of a flow that the status shows.

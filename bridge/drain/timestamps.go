@@ -86,16 +86,20 @@ func (l *timeLimits) learn(r timeRejection, traits *Traits) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.dropOutdated(traits)
-	l.at, l.configured, l.clockAhead = time.Now(), configuredLimits(traits.Times), traits.ClockAhead
+	l.at = time.Now()
+	l.configured = configuredLimits(traits.Times)
+	l.clockAhead = traits.ClockAhead
 	switch known := traits.Times.MaxAge; {
 	case r.reported != nil:
-		l.Age, l.Ahead = r.withMargin(r.reported.Age), r.reported.Ahead
+		l.Age = r.withMargin(r.reported.Age)
+		l.Ahead = r.reported.Ahead
 	case known > 0 && r.age > known:
 		l.Age = r.withMargin(known)
 	case r.exact:
 		return l.guess(r)
 	}
-	tooOld, tooNew := l.Age > 0 && r.age > l.Age, l.Ahead > 0 && r.ahead > l.Ahead
+	tooOld := l.Age > 0 && r.age > l.Age
+	tooNew := l.Ahead > 0 && r.ahead > l.Ahead
 	if tooOld || tooNew {
 		return true
 	}
@@ -116,7 +120,8 @@ func (r *timeRejection) withMargin(limit time.Duration) time.Duration {
 // latest record can be the reason, or if both can, in which case smaller batches will tell. The caller holds
 // l.mu.
 func (l *timeLimits) guess(r timeRejection) bool {
-	mayBeOld, mayBeNew := r.age >= minAge, r.ahead >= minAge
+	mayBeOld := r.age >= minAge
+	mayBeNew := r.ahead >= minAge
 	switch {
 	case mayBeOld == mayBeNew:
 		return false
@@ -149,7 +154,8 @@ func (l *timeLimits) onAck() {
 func (a *attempt) learnTimes(f *inFlightBatch, e *Error) error {
 	a.traits = a.sender.Traits() // the sink may have learned the upstream's time from the rejection
 	now := a.upstreamTime()
-	earliest, restamped := f.timeStats.Earliest, f.timeStats.Restamped > 0
+	earliest := f.timeStats.Earliest
+	restamped := f.timeStats.Restamped > 0
 	hasMoved := (a.traits.ClockAhead - f.clockAhead).Abs() >= minAge
 	if hasMoved {
 		a.timeLimits.forget()

@@ -39,9 +39,14 @@ type UplinkState[T any] struct {
 // Init initializes the uplink in the off state. u provides the fields that are known without a connection,
 // such as Brokers.
 func (s *UplinkState[T]) Init(now func() time.Time, logger *slog.Logger, u status.Uplink) {
-	s.Name, s.now, s.logger, s.state = "uplink", now, logger, u
-	s.state.State, s.state.Since = status.UplinkOff, now()
-	s.wake, s.changed = make(chan struct{}, 1), make(chan struct{})
+	s.Name = "uplink"
+	s.now = now
+	s.logger = logger
+	s.state = u
+	s.state.State = status.UplinkOff
+	s.state.Since = now()
+	s.wake = make(chan struct{}, 1)
+	s.changed = make(chan struct{})
 }
 
 // Status returns a copy of the state.
@@ -88,7 +93,8 @@ func (s *UplinkState[T]) Up(conn T, update func(*status.Uplink), log ...any) {
 // enter changes the state and wakes all waiting goroutines. The caller holds s.mu.
 func (s *UplinkState[T]) enter(state string) {
 	if s.state.State != state {
-		s.state.State, s.state.Since = state, s.now()
+		s.state.State = state
+		s.state.Since = s.now()
 		if state == status.UplinkUp {
 			s.state.Ups++
 		}
@@ -132,7 +138,8 @@ func (s *UplinkState[T]) Refresh(ctx context.Context) (T, error) {
 func (s *UplinkState[T]) await(ctx context.Context, before uint64) (T, error) {
 	for {
 		s.mu.Lock()
-		conn, changed := s.conn, s.changed
+		conn := s.conn
+		changed := s.changed
 		ready := s.state.State == status.UplinkUp && s.responses > before
 		s.mu.Unlock()
 		if ready {

@@ -31,7 +31,8 @@ func beginIAM(ctx context.Context, addr, credentials string) (sasl.Session, []by
 // Its errors never quote the file's content.
 func parseAWSCredentials(text string) (aws.Auth, error) {
 	const defaultProfile = "default"
-	profiles, name := map[string]aws.Auth{}, defaultProfile
+	profiles := map[string]aws.Auth{}
+	name := defaultProfile
 	for line := range strings.Lines(text) {
 		line = strings.TrimSpace(line)
 		if header, ok := strings.CutPrefix(line, "["); ok {
@@ -40,7 +41,8 @@ func parseAWSCredentials(text string) (aws.Auth, error) {
 			continue
 		}
 		key, value, _ := strings.Cut(line, "=")
-		auth, value := profiles[name], strings.TrimSpace(value)
+		auth := profiles[name]
+		value = strings.TrimSpace(value)
 		switch strings.ToLower(strings.TrimSpace(key)) {
 		case "aws_access_key_id":
 			auth.AccessKey = value

@@ -206,7 +206,8 @@ func (c *Client) handshake(ctx context.Context, conn *Conn, secret string) error
 	if err != nil {
 		return fmt.Errorf("broker %s: %w", conn.name(), err)
 	}
-	conn.versions, conn.RoundTrip = v, time.Since(began)
+	conn.versions = v
+	conn.RoundTrip = time.Since(began)
 	if c.cfg.SASL == nil {
 		return nil
 	}
@@ -214,7 +215,8 @@ func (c *Client) handshake(ctx context.Context, conn *Conn, secret string) error
 		return fmt.Errorf("broker %s: %w", conn.name(), err)
 	}
 	if !conn.renewAt.IsZero() {
-		conn.renewalSASL, conn.writeSem = c.cfg.SASL, make(chan struct{}, 1)
+		conn.renewalSASL = c.cfg.SASL
+		conn.writeSem = make(chan struct{}, 1)
 	}
 	return nil
 }

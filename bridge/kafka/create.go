@@ -96,13 +96,16 @@ func (c *Client) CreateTopic(ctx context.Context, t NewTopic) (applied []Setting
 // CreateTopics.
 func (c *Client) topicRequest(ctx context.Context, t NewTopic, version int16) (kmsg.CreateTopicsRequestTopic, error) {
 	base := kmsg.NewCreateTopicsRequestTopic()
-	base.Topic, base.NumPartitions, base.ReplicationFactor = t.Name, clusterDefault, clusterDefault
+	base.Topic = t.Name
+	base.NumPartitions = clusterDefault
+	base.ReplicationFactor = clusterDefault
 	if version < minDefaultsVersion {
 		cluster, err := c.Metadata(ctx)
 		if err != nil {
 			return base, fmt.Errorf("creating topic %q: %w", t.Name, err)
 		}
-		base.NumPartitions, base.ReplicationFactor = 1, int16(min(len(cluster.Brokers), fallbackReplicas))
+		base.NumPartitions = 1
+		base.ReplicationFactor = int16(min(len(cluster.Brokers), fallbackReplicas))
 	}
 	switch {
 	case t.Partitions > 0:
@@ -158,7 +161,8 @@ func (c *Client) createTopic(ctx context.Context, t kmsg.CreateTopicsRequestTopi
 		t.Configs = append(t.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: s.Name, Value: &s.Value})
 	}
 	req := kmsg.NewPtrCreateTopicsRequest()
-	req.TimeoutMillis, req.ValidateOnly = int32(createTimeout.Milliseconds()), validateOnly
+	req.TimeoutMillis = int32(createTimeout.Milliseconds())
+	req.ValidateOnly = validateOnly
 	req.Topics = append(req.Topics, t)
 	resp, err := requestController[*kmsg.CreateTopicsResponse](ctx, c, req)
 	if err != nil {

@@ -34,9 +34,13 @@ func (c *Client) Coordinator(ctx context.Context, group string) (node int32, err
 // [kerr.NotCoordinator] if o.Node is not the group's coordinator.
 func (c *Client) Commit(ctx context.Context, o GroupOffset) error {
 	req := kmsg.NewPtrOffsetCommitRequest()
-	req.Group, req.Generation = o.Group, -1
+	req.Group = o.Group
+	req.Generation = -1
 	p := kmsg.NewOffsetCommitRequestTopicPartition()
-	p.Partition, p.Offset, p.LeaderEpoch, p.Metadata = o.Partition, o.Offset, -1, &o.Metadata
+	p.Partition = o.Partition
+	p.Offset = o.Offset
+	p.LeaderEpoch = -1
+	p.Metadata = &o.Metadata
 	req.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: o.Topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{p}}}
 	resp, err := request[*kmsg.OffsetCommitResponse](ctx, c, o.Node, req)
 	if err != nil {

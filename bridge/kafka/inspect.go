@@ -66,7 +66,8 @@ func (c *Client) DescribeTopic(ctx context.Context, name string) (d TopicDetails
 		return d, err
 	}
 	req := kmsg.NewPtrMetadataRequest()
-	req.AllowAutoTopicCreation, req.IncludeTopicAuthorizedOperations = false, true
+	req.AllowAutoTopicCreation = false
+	req.IncludeTopicAuthorizedOperations = true
 	mayCreate := versions[kmsg.Metadata] < minNoCreateVersion
 	if !mayCreate { // otherwise request all topics
 		req.Topics = []kmsg.MetadataRequestTopic{{Topic: &name}}
@@ -82,9 +83,11 @@ func (c *Client) DescribeTopic(ctx context.Context, name string) (d TopicDetails
 		d.Operations = Operations(t.AuthorizedOperations)
 		for i, p := range t.Partitions {
 			if i == 0 {
-				d.Replicas, d.InSync = len(p.Replicas), len(p.ISR)
+				d.Replicas = len(p.Replicas)
+				d.InSync = len(p.ISR)
 			}
-			d.Replicas, d.InSync = min(d.Replicas, len(p.Replicas)), min(d.InSync, len(p.ISR))
+			d.Replicas = min(d.Replicas, len(p.Replicas))
+			d.InSync = min(d.InSync, len(p.ISR))
 		}
 		d.Topic, err = readTopic(&t)
 		return d, err
@@ -117,7 +120,9 @@ func (c *Client) CheckGroup(ctx context.Context, group string) error {
 		}
 	}
 	heartbeat := kmsg.NewPtrHeartbeatRequest()
-	heartbeat.Group, heartbeat.MemberID, heartbeat.Generation = group, "cistern-check", -1
+	heartbeat.Group = group
+	heartbeat.MemberID = "cistern-check"
+	heartbeat.Generation = -1
 	resp, err := requestAny[*kmsg.HeartbeatResponse](ctx, c, heartbeat)
 	if err != nil {
 		return fmt.Errorf("group %q: %w", group, err)

@@ -45,7 +45,8 @@ func (c *Client) listOffset(ctx context.Context, leader int32, topic string, par
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID = replica
 	p := kmsg.NewListOffsetsRequestTopicPartition()
-	p.Partition, p.Timestamp = partition, timestamp
+	p.Partition = partition
+	p.Timestamp = timestamp
 	req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{p}}}
 	resp, err := request[*kmsg.ListOffsetsResponse](ctx, c, leader, req)
 	if err != nil {
@@ -93,10 +94,14 @@ type FetchResult struct {
 // offset is not in the log.
 func (c *Client) Fetch(ctx context.Context, leader int32, topic string, partition int32, offset int64, maxBytes int32) (FetchResult, error) {
 	req := kmsg.NewPtrFetchRequest()
-	req.MaxWaitMillis, req.MinBytes, req.MaxBytes = 0, 0, min(maxBytes, MaxFetchBytes)
+	req.MaxWaitMillis = 0
+	req.MinBytes = 0
+	req.MaxBytes = min(maxBytes, MaxFetchBytes)
 	req.SessionEpoch = -1 // no fetch session
 	p := kmsg.NewFetchRequestTopicPartition()
-	p.Partition, p.FetchOffset, p.PartitionMaxBytes = partition, offset, req.MaxBytes
+	p.Partition = partition
+	p.FetchOffset = offset
+	p.PartitionMaxBytes = req.MaxBytes
 	req.Topics = []kmsg.FetchRequestTopic{{Topic: topic, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
 	resp, err := request[*kmsg.FetchResponse](ctx, c, leader, req)
 	if err != nil {
@@ -131,12 +136,17 @@ const readCommitted = 1
 // fails.
 func (c *Conn) Poll(ctx context.Context, topic string, offsets map[int32]int64, wait time.Duration, maxBytes int32) ([]FetchResult, error) {
 	req := kmsg.NewPtrFetchRequest()
-	req.MaxWaitMillis, req.MinBytes, req.MaxBytes = int32(wait.Milliseconds()), 1, min(maxBytes, MaxFetchBytes)
-	req.SessionEpoch, req.IsolationLevel = -1, readCommitted
+	req.MaxWaitMillis = int32(wait.Milliseconds())
+	req.MinBytes = 1
+	req.MaxBytes = min(maxBytes, MaxFetchBytes)
+	req.SessionEpoch = -1
+	req.IsolationLevel = readCommitted
 	t := kmsg.FetchRequestTopic{Topic: topic}
 	for partition, offset := range offsets { // random map order keeps a busy partition from starving the others
 		p := kmsg.NewFetchRequestTopicPartition()
-		p.Partition, p.FetchOffset, p.PartitionMaxBytes = partition, offset, req.MaxBytes
+		p.Partition = partition
+		p.FetchOffset = offset
+		p.PartitionMaxBytes = req.MaxBytes
 		t.Partitions = append(t.Partitions, p)
 	}
 	req.Topics = []kmsg.FetchRequestTopic{t}

@@ -14,7 +14,8 @@ import (
 // support version 3 of InitProducerId (KIP-360), or another of the usual request errors.
 func (c *Client) InitProducerID(ctx context.Context) (id int64, epoch int16, err error) {
 	req := kmsg.NewPtrInitProducerIDRequest()
-	req.ProducerID, req.ProducerEpoch = -1, -1
+	req.ProducerID = -1
+	req.ProducerEpoch = -1
 	resp, err := requestAny[*kmsg.InitProducerIDResponse](ctx, c, req)
 	if err != nil {
 		return 0, 0, fmt.Errorf("requesting a producer id: %w", err)
@@ -73,7 +74,8 @@ func (c *Client) ProducerExpiration(ctx context.Context, node int32) (time.Durat
 	const setting, older = "producer.id.expiration.ms", "transactional.id.expiration.ms" // the latter applies before Kafka 3.4
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	r := kmsg.NewDescribeConfigsRequestResource()
-	r.ResourceType, r.ResourceName = kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(node))
+	r.ResourceType = kmsg.ConfigResourceTypeBroker
+	r.ResourceName = strconv.Itoa(int(node))
 	r.ConfigNames = []string{setting, older}
 	req.Resources = append(req.Resources, r)
 	resp, err := request[*kmsg.DescribeConfigsResponse](ctx, c, node, req)

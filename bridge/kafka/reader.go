@@ -29,7 +29,8 @@ func (c *Conn) read(in *bufio.Reader, oldest func() (rpc.Call[kmsg.Response], bo
 		return 0, nil, readError(err)
 	}
 	call, ok := oldest()
-	size, id := int64(binary.BigEndian.Uint32(c.prefix[:]))-4, binary.BigEndian.Uint32(c.prefix[4:])
+	size := int64(binary.BigEndian.Uint32(c.prefix[:])) - 4
+	id := binary.BigEndian.Uint32(c.prefix[4:])
 	switch {
 	case !ok:
 		return 0, nil, fmt.Errorf("%w: a response without a request", ErrProtocol)

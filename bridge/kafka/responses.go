@@ -92,12 +92,15 @@ type queuedResponse struct {
 func (r *queuedResponse) release() {
 	release(r.resp)
 	r.pending.Release()
-	r.resp, r.pending = nil, nil
+	r.resp = nil
+	r.pending = nil
 }
 
 func (q *responseQueue) init(maxEntries, maxBytes int) {
-	q.maxEntries, q.maxBytes = maxEntries, maxBytes
-	q.space.L, q.ready.L = &q.mu, &q.mu
+	q.maxEntries = maxEntries
+	q.maxBytes = maxBytes
+	q.space.L = &q.mu
+	q.ready.L = &q.mu
 }
 
 func (q *responseQueue) close() {
@@ -175,7 +178,8 @@ func (q *responseQueue) set(number uint64, version int16, resp kmsg.Response) bo
 		resp.SetVersion(version)
 	}
 	e := &q.entries[number-q.first]
-	e.done, e.resp = true, resp
+	e.done = true
+	e.resp = resp
 	if number == q.first {
 		q.ready.Signal()
 	}
@@ -188,7 +192,8 @@ func (q *responseQueue) set(number uint64, version int16, resp kmsg.Response) bo
 func (q *responseQueue) take(dst []queuedResponse, max int) (responses []queuedResponse, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.writing, q.written = 0, time.Now()
+	q.writing = 0
+	q.written = time.Now()
 	for !q.closed && (len(q.entries) == 0 || !q.entries[0].done) {
 		q.ready.Wait()
 	}
@@ -264,7 +269,8 @@ func (c *ServerConn) send(parts net.Buffers) error {
 		size := 0
 		for one = one[:0]; len(parts) > 0 && size < maxWriteBytes; {
 			n := min(len(parts[0]), maxWriteBytes-size)
-			one, size = append(one, parts[0][:n]), size+n
+			one = append(one, parts[0][:n])
+			size = size + n
 			if parts[0] = parts[0][n:]; len(parts[0]) == 0 {
 				parts = parts[1:]
 			}

@@ -64,7 +64,8 @@ type scanner struct {
 
 func (s *scanner) fail(err error) {
 	if s.err == nil {
-		s.b, s.err = nil, err
+		s.b = nil
+		s.err = err
 	}
 }
 

@@ -106,7 +106,8 @@ func (s *Server) Handle(r Route) {
 	if l, ok := requestLayouts[key]; !ok || !validRange || r.Versions.Max > l.last {
 		panic(fmt.Sprintf("kafka: route for %s with versions %d to %d", key.Name(), r.Versions.Min, r.Versions.Max))
 	}
-	r.MaxBytes, r.MaxElements = cmp.Or(r.MaxBytes, MaxRequestBytes), cmp.Or(r.MaxElements, MaxRequestElements)
+	r.MaxBytes = cmp.Or(r.MaxBytes, MaxRequestBytes)
+	r.MaxElements = cmp.Or(r.MaxElements, MaxRequestElements)
 	s.routes[key] = r
 }
 
@@ -154,7 +155,8 @@ func (s *Server) apiVersions(version int16) *kmsg.ApiVersionsResponse {
 	resp := kmsg.NewPtrApiVersionsResponse()
 	resp.Version = version
 	if !apiVersionsRange.has(version) {
-		resp.Version, resp.ErrorCode = 0, codeUnsupportedVersion
+		resp.Version = 0
+		resp.ErrorCode = codeUnsupportedVersion
 	}
 	offer := func(key kmsg.Key, v VersionRange) {
 		resp.ApiKeys = append(resp.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: int16(key), MinVersion: v.Min, MaxVersion: v.Max})

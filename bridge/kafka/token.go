@@ -50,7 +50,8 @@ func (e *TokenEndpoint) Token(ctx context.Context) (string, error) {
 		endpoint, _, _ := strings.Cut(e.URL, "?") // the query string may contain a secret key
 		return "", fmt.Errorf("no token from %s: check token_url, user, password_file, scope and ca_file in [uplink.kafka.sasl] (%v)", endpoint, err)
 	}
-	e.token, e.until = token, now.Add(min(lifetime/2, maxTokenReuse))
+	e.token = token
+	e.until = now.Add(min(lifetime/2, maxTokenReuse))
 	return token, nil
 }
 

@@ -31,7 +31,8 @@ func (c *Client) TopicConfigs(ctx context.Context, topics ...string) (map[string
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	for _, topic := range topics {
 		r := kmsg.NewDescribeConfigsRequestResource()
-		r.ResourceType, r.ResourceName = kmsg.ConfigResourceTypeTopic, topic
+		r.ResourceType = kmsg.ConfigResourceTypeTopic
+		r.ResourceName = topic
 		r.ConfigNames = []string{"max.message.bytes", "segment.bytes", "cleanup.policy", "retention.ms", "min.insync.replicas",
 			"message.timestamp.type", "message.timestamp.before.max.ms", "message.timestamp.after.max.ms", "message.timestamp.difference.max.ms"}
 		req.Resources = append(req.Resources, r)
@@ -84,7 +85,8 @@ func ParseTopicConfig(values map[string]string) TopicConfig {
 func lowestLimit(values map[string]string, names ...string) (limit time.Duration, setting string) {
 	for _, name := range names {
 		if d := parseMillis(values[name]); d > 0 && (limit == 0 || d < limit) {
-			limit, setting = d, name
+			limit = d
+			setting = name
 		}
 	}
 	return limit, setting

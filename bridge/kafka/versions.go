@@ -90,7 +90,8 @@ func requestVersions(ctx context.Context, c *Conn) ([]kmsg.ApiVersionsResponseAp
 	for _, version := range []int16{supported[kmsg.ApiVersions].Max, supported[kmsg.ApiVersions].Min} {
 		c.versions = versions{kmsg.ApiVersions: version}
 		req := kmsg.NewPtrApiVersionsRequest()
-		req.ClientSoftwareName, req.ClientSoftwareVersion = "cistern", "1"
+		req.ClientSoftwareName = "cistern"
+		req.ClientSoftwareVersion = "1"
 		resp, err := do[*kmsg.ApiVersionsResponse](ctx, c, req)
 		if err != nil {
 			return nil, fmt.Errorf("requesting versions: %w", err)

@@ -48,7 +48,8 @@ func (q *AckQueue) Settle(seq uint64, reason packet.Reason) {
 		return
 	}
 	a := q.at(seq)
-	a.settled, a.Reason = true, reason
+	a.settled = true
+	a.Reason = reason
 }
 
 // Defer settles the entry of a message that cannot be stored right now.
@@ -56,7 +57,8 @@ func (q *AckQueue) Defer(seq uint64, reason packet.Reason, mayBeStored bool) {
 	q.Settle(seq, reason)
 	if seq-q.head < q.tail-q.head {
 		a := q.at(seq)
-		a.Deferred, a.MayBeStored = true, mayBeStored
+		a.Deferred = true
+		a.MayBeStored = mayBeStored
 	}
 }
 

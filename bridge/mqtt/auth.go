@@ -63,7 +63,8 @@ func (c *conn) checkPermissions() {
 		return
 	}
 	c.mu.Lock()
-	d, needsSession := c.deliveries, c.needsSession
+	d := c.deliveries
+	needsSession := c.needsSession
 	c.mu.Unlock()
 	if needsSession && !c.permissions.IsEmpty() {
 		c.end(packet.ServerBusy, "it was granted permissions and now needs a session")
@@ -91,7 +92,8 @@ func (s *Server) isRemoved(o session.Owner) bool {
 	if o.User == "" || s.config.Accounts == nil {
 		return false
 	}
-	a, multiNode := s.config.Accounts.Account(o.User), s.config.Site != nil
+	a := s.config.Accounts.Account(o.User)
+	multiNode := s.config.Site != nil
 	hadPassword := s.config.Auth != nil && !o.Certified
 	hasLostPassword := hadPassword && a.PasswordID == 0
 	return a.Removed || hasLostPassword && !multiNode

@@ -240,7 +240,8 @@ func (c *conn) registerID() {
 	if c.assignedID || c.hasNoPermissions() {
 		return
 	}
-	s, user := c.s, c.principal.User
+	s := c.s
+	user := c.principal.User
 	owner, hasOwner := s.idOwner(c.client)
 	taken := hasOwner && owner.User != user && s.isEligible(owner, c.client, hasAnyPermission)
 	mayOwn := !taken || user == c.client

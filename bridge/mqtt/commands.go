@@ -94,7 +94,8 @@ func (c *conn) admit(m *record.Message, delivery fanout.Delivery) Admission {
 
 // gateFor returns the connection's gate, or nil if m does not have to pass through it. mu must be held.
 func (c *conn) gateFor(m *record.Message) CommandGate {
-	commands, d := c.s.config.Commands, c.deliveries
+	commands := c.s.config.Commands
+	d := c.deliveries
 	if commands == nil || m.Command == nil && !commands.Allows(m.Topic) {
 		return nil
 	}
@@ -212,7 +213,8 @@ const (
 // FindSessions reads the site's stored sessions. The returned function returns their best match for a command.
 // FindSessions returns ctx's error if ctx is canceled before this gateway has caught up with the sessions.
 func (s *Server) FindSessions(ctx context.Context) (func(*PendingCommand) SessionMatch, error) {
-	byClient, byFilter := map[string][]*session.Stored{}, map[string][]*session.Stored{}
+	byClient := map[string][]*session.Stored{}
+	byFilter := map[string][]*session.Stored{}
 	if store, ok := s.sessions.(*session.Durable); ok {
 		all, err := store.Stored(ctx)
 		if err != nil {

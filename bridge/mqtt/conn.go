@@ -214,7 +214,8 @@ func (r *readClock) received(now time.Time, n int, crowded bool) {
 	r.turnLeft = max(0, r.turnLeft-int32(n))
 	r.packetBytes += n
 	if r.packetSince.IsZero() || r.packetBytes >= progress.MinBytes {
-		r.packetSince, r.packetBytes = now, 0
+		r.packetSince = now
+		r.packetBytes = 0
 	}
 }
 
@@ -226,7 +227,8 @@ func (r *readClock) received(now time.Time, n int, crowded bool) {
 // A large packet in either direction may stall for Limits.WriteTimeout, even if the keep alive is shorter. Such
 // a packet fills the queues of a slow link, and TCP backs off for seconds after a loss.
 func (c *conn) updateProgress(now time.Time) {
-	k, tcp := &c.clock, progress.Of(c.net)
+	k := &c.clock
+	tcp := progress.Of(c.net)
 	if at := c.chunkWrittenAt.Swap(0); at != 0 {
 		k.largeAt = time.Duration(at)
 	}
@@ -237,7 +239,8 @@ func (c *conn) updateProgress(now time.Time) {
 	if c.socket == nil {
 		tcp.SentAt = largeAt
 	}
-	sendsLarge, behind := largeAt.After(k.lastRead.Add(-c.s.limits.WriteTimeout)), tcp.Pending > chunkBytes
+	sendsLarge := largeAt.After(k.lastRead.Add(-c.s.limits.WriteTimeout))
+	behind := tcp.Pending > chunkBytes
 	last := k.lastRead
 	transferring := sendsLarge || behind || k.wasBehind
 	if transferring && tcp.SentAt.After(last) {
@@ -252,7 +255,8 @@ func (c *conn) updateProgress(now time.Time) {
 	if tcp.Pending == 0 {
 		k.largeAt = 0
 	}
-	k.lastProgress, k.wasBehind = last.Sub(c.s.startTime), behind
+	k.lastProgress = last.Sub(c.s.startTime)
+	k.wasBehind = behind
 }
 
 // keepAliveDeadline returns the time at which a client with a keep alive is considered dead.
@@ -285,7 +289,8 @@ func (s *connReader) Read(p []byte) (int, error) {
 	needsEarlier := !wanted.IsZero() && (k.armed.IsZero() || wanted.Before(k.armed))
 	if k.fired || needsEarlier {
 		c.net.SetReadDeadline(wanted) // the zero time clears an expired deadline
-		k.armed, k.fired = wanted, false
+		k.armed = wanted
+		k.fired = false
 	}
 	if c.checkStop() != nil { // wake was called before the deadline was set
 		return 0, os.ErrDeadlineExceeded

@@ -147,7 +147,8 @@ func (l *Listener) checkClientID(id string) error {
 func (c *conn) setNames(client, user string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.client, c.user = client, user
+	c.client = client
+	c.user = user
 }
 
 func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
@@ -194,7 +195,8 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 // connected sends a successful CONNACK and prepares c to receive further packets.
 func (c *conn) connected(p *packet.Connect, present bool) {
 	c.in.SetMaxSize(c.s.limits.PacketBytes)
-	c.router, c.cleanStart = c.s.config.Routes.Router(), p.CleanStart
+	c.router = c.s.config.Routes.Router()
+	c.cleanStart = p.CleanStart
 	keepAlive := c.effectiveKeepAlive(p)
 	c.keepAlive = keepAlive * 3 / 2
 	c.trackIfVIP()
@@ -225,7 +227,8 @@ func (c *conn) connected(p *packet.Connect, present bool) {
 // effectiveKeepAlive returns the connection's keep alive: the one in the CONNECT, or the server's limit if that is
 // shorter. Only MQTT 5 lets the server override the client's value.
 func (c *conn) effectiveKeepAlive(p *packet.Connect) time.Duration {
-	requested, limit := time.Duration(p.KeepAlive)*time.Second, c.s.limits.KeepAlive
+	requested := time.Duration(p.KeepAlive) * time.Second
+	limit := c.s.limits.KeepAlive
 	exceedsLimit := limit > 0 && (requested == 0 || requested > limit)
 	if p.Version == packet.V5 && exceedsLimit {
 		return limit.Truncate(time.Second)

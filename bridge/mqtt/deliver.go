@@ -101,7 +101,8 @@ func (c *conn) Deliver(m *record.Message, delivery fanout.Delivery) (accepted bo
 
 // markFull records that Deliver had no space for a message.
 func (d *deliveries) markFull() {
-	d.behind, d.resumeAt = true, len(d.queue)/2
+	d.behind = true
+	d.resumeAt = len(d.queue) / 2
 	if d.commands != nil {
 		d.commands.gate.MarkFull()
 	}
@@ -288,7 +289,10 @@ type publishFlags struct {
 // publish returns the packet for m.
 func (f *publishFlags) publish(m *record.Message) packet.Publish {
 	p := m.Publish(time.Now())
-	p.QoS, p.Retain, p.PacketID, p.Dup = f.qos, f.retain, f.packetID, f.dup
+	p.QoS = f.qos
+	p.Retain = f.retain
+	p.PacketID = f.packetID
+	p.Dup = f.dup
 	p.Properties.AddSubscriptions(f.ids)
 	return p
 }
@@ -296,7 +300,8 @@ func (f *publishFlags) publish(m *record.Message) packet.Publish {
 // writePublish appends the PUBLISH for q to the output. It returns false if the packet is too large for the
 // client. mu must be held.
 func (c *conn) writePublish(q queued, id uint16, dup bool) bool {
-	m, flags := q.message, publishFlags{q.delivery.QoS, q.delivery.Retain, dup, id, q.delivery.IDs}
+	m := q.message
+	flags := publishFlags{q.delivery.QoS, q.delivery.Retain, dup, id, q.delivery.IDs}
 	if l := q.large; l != nil {
 		if l.size > c.clientLimits.maxPacketSize {
 			c.s.count.deliveryDropped.Inc()
@@ -387,7 +392,8 @@ func (c *conn) handleAck(t packet.Type, body []byte) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	d, i := c.deliveries, -1
+	d := c.deliveries
+	i := -1
 	if d != nil {
 		i = d.find(p.PacketID)
 	}

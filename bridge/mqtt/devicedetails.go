@@ -57,9 +57,11 @@ func (c *conn) describeSession(ctx context.Context) *status.Session {
 	state := c.state()
 	c.mu.Lock()
 	d := c.deliveries
-	inFlight, hasQueue := 0, false
+	inFlight := 0
+	hasQueue := false
 	if d != nil {
-		inFlight, hasQueue = len(d.unacked)+len(d.unsent), len(d.queue) > 0 || d.behind
+		inFlight = len(d.unacked) + len(d.unsent)
+		hasQueue = len(d.queue) > 0 || d.behind
 	}
 	c.mu.Unlock()
 	if state == nil {
@@ -142,12 +144,14 @@ func (q *queue) holds(m *record.Message) bool {
 	if m.Expired(time.Now()) || m.QoS == 0 && !q.hasQoS0 {
 		return false
 	}
-	wanted, exact := false, false
+	wanted := false
+	exact := false
 	for _, sub := range q.state.Subscriptions {
 		isOwn := sub.Options.NoLocal() && m.Client == q.client
 		isOlder := m.Offset < q.state.Starts[sub.Filter][m.Partition]
 		if !isOwn && !isOlder && packet.Match(sub.Filter, m.Topic) {
-			wanted, exact = true, exact || sub.Filter == m.Topic
+			wanted = true
+			exact = exact || sub.Filter == m.Topic
 		}
 	}
 	if m.Command != nil && exact { // a wildcard gets a copy of every command

@@ -56,7 +56,8 @@ func (a *activity) begin(now time.Duration) {
 
 // rate returns the number of messages per second.
 func (a *activity) rate(now time.Duration) float64 {
-	since, messages := a.rateSince.Load(), uint32(a.messages.Load())
+	since := a.rateSince.Load()
+	messages := uint32(a.messages.Load())
 	seconds := now.Seconds() - float64(since>>32)
 	return float64(messages-uint32(since)) / math.Max(1, seconds)
 }
@@ -91,7 +92,8 @@ func (s *Server) Devices() iter.Seq[status.Device] {
 // eachDevice implements Devices. It also yields each device's connection, which is nil if it is offline.
 func (s *Server) eachDevice(yield func(status.Device, *conn) bool) {
 	type key struct{ client, user string }
-	now, offline := time.Now(), map[key]status.Device{}
+	now := time.Now()
+	offline := map[key]status.Device{}
 	var connected []*conn
 	for _, c := range s.connectedClients() {
 		if c.listed.Load() != nil {
@@ -110,7 +112,8 @@ func (s *Server) eachDevice(yield func(status.Device, *conn) bool) {
 			if !known && a.OfflineFor >= 0 {
 				d.Seen = now.Add(-a.OfflineFor).UTC()
 			}
-			d.Persistent, d.Script = true, "" // each session takes up space, so each is listed
+			d.Persistent = true
+			d.Script = "" // each session takes up space, so each is listed
 			offline[key{a.Client, a.User}] = d
 		}
 	}
@@ -133,8 +136,12 @@ func (s *Server) eachDevice(yield func(status.Device, *conn) bool) {
 
 // device returns c's entry for Devices. After addToRoster it may be called from any goroutine.
 func (c *conn) device(now time.Time) status.Device {
-	d, elapsed := c.s.roster.Describe(c.listed.Load()), now.Sub(c.s.startTime)
-	d.Messages, d.QoS, d.Rate = c.activity.messages.Load(), c.activity.qos(), c.activity.rate(elapsed)
-	d.Seen, d.Persistent = now.Add(time.Duration(c.activity.seen.Load())-elapsed).UTC(), c.persistent.Load()
+	d := c.s.roster.Describe(c.listed.Load())
+	elapsed := now.Sub(c.s.startTime)
+	d.Messages = c.activity.messages.Load()
+	d.QoS = c.activity.qos()
+	d.Rate = c.activity.rate(elapsed)
+	d.Seen = now.Add(time.Duration(c.activity.seen.Load()) - elapsed).UTC()
+	d.Persistent = c.persistent.Load()
 	return d
 }

@@ -64,7 +64,8 @@ func (c *conn) endLocked(r packet.Reason, reason string) {
 	if c.ended.Load() {
 		return
 	}
-	c.reason, c.detail = r, reason
+	c.reason = r
+	c.detail = reason
 	c.ended.Store(true)
 	c.changed.Broadcast()
 	c.cancel()
@@ -252,15 +253,19 @@ func (c *conn) describeEnd(err error) roster.End {
 	silence := time.Since(c.s.startTime) - time.Duration(c.activity.seen.Load())
 	switch {
 	case errors.Is(err, errDisconnect):
-		end.Reason, end.Expected = "clean disconnect", true
+		end.Reason = "clean disconnect"
+		end.Expected = true
 	case errors.Is(err, errDisconnectWithWill):
 		end.Reason = "it disconnected with an error, or asked for its will to be published"
 	case c.reason == packet.Success:
 		end.Reason = "connection lost: closed without a DISCONNECT"
 	case c.reason == packet.KeepAliveTimeout:
-		end.Reason, end.Silence = "keep-alive timeout: "+c.detail, silence
+		end.Reason = "keep-alive timeout: " + c.detail
+		end.Silence = silence
 	case c.reason == packet.SessionTakenOver:
-		end.Reason, end.Silence, end.TakenOver = "taken over: "+c.detail, silence, true
+		end.Reason = "taken over: " + c.detail
+		end.Silence = silence
+		end.TakenOver = true
 	case c.reason == packet.ServerShuttingDown:
 		end.Reason = "its gateway was shutting down"
 	case isProtocolViolation(c.reason):

@@ -36,7 +36,8 @@ func (h *helloReader) Read(p []byte) (int, error) {
 		h.recordLimit.Store(recordLimit(hello))
 	}
 	if complete || len(h.seen) == maxHelloSize {
-		h.seen, h.done = nil, true
+		h.seen = nil
+		h.done = true
 	}
 	return n, err
 }

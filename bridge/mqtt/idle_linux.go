@@ -47,7 +47,9 @@ func (i *idle) open() error {
 		unix.Close(fd)
 		return fmt.Errorf("mqtt: epoll: %w", err)
 	}
-	i.epoll, i.fd, i.done = os.NewFile(uintptr(fd), "epoll"), fd, make(chan struct{})
+	i.epoll = os.NewFile(uintptr(fd), "epoll")
+	i.fd = fd
+	i.done = make(chan struct{})
 	return nil
 }
 
@@ -140,7 +142,8 @@ func (c *conn) hasLateInput(now time.Time) bool {
 	}
 	c.markIfOverdue(now)
 	k := &c.clock
-	k.lastRead, k.idleAt = now, now.Add(idleAfter)
+	k.lastRead = now
+	k.idleAt = now.Add(idleAfter)
 	if !k.handshakeDeadline.IsZero() {
 		k.handshakeDeadline = now.Add(time.Second)
 	}

@@ -210,7 +210,8 @@ func visitBatches(batches []byte, next int64, visit func(*batch.Record)) (int64,
 				visit(&r)
 			}
 		}
-		next, batches = header.NextOffset(), rest
+		next = header.NextOffset()
+		batches = rest
 	}
 	return next, nil
 }

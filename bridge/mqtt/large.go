@@ -98,7 +98,8 @@ func (lc *largeCache) load(l *largeMessage, m *record.Message) bool {
 		if !lc.pinned.Reserve(size) {
 			return false
 		}
-		l.content, l.reserved = c, size
+		l.content = c
+		l.reserved = size
 		return true
 	}
 	for !lc.memory.Reserve(size) {
@@ -109,7 +110,9 @@ func (lc *largeCache) load(l *largeMessage, m *record.Message) bool {
 		}
 		lc.drop(last.Value.(*largeMessage))
 	}
-	l.content, l.reserved, l.element = c, size, lc.loaded.PushFront(l)
+	l.content = c
+	l.reserved = size
+	l.element = lc.loaded.PushFront(l)
 	return true
 }
 
@@ -121,7 +124,9 @@ func (lc *largeCache) drop(l *largeMessage) {
 	} else {
 		lc.pinned.Release(l.reserved)
 	}
-	l.content, l.reserved, l.element = nil, 0, nil
+	l.content = nil
+	l.reserved = 0
+	l.element = nil
 }
 
 // release is called when a packet has been written or abandoned. p may be nil.
@@ -247,7 +252,8 @@ func (p *largePacket) appendChunk(dst []byte, c *content, v packet.Version, from
 	}
 	for _, part := range parts {
 		skipped := min(from, len(part))
-		part, from = part[skipped:], from-skipped
+		part = part[skipped:]
+		from = from - skipped
 		dst = append(dst, part[:min(len(part), chunkBytes-len(dst))]...)
 	}
 	return dst

@@ -24,7 +24,9 @@ type longLivedBudget conn
 // Reserve reserves n bytes. At the limit, it either evicts connections of the principal that uses the most,
 // or returns false.
 func (b *longLivedBudget) Reserve(n int) bool {
-	c, m, size := (*conn)(b), &b.s.memory.longLived, int64(n)
+	c := (*conn)(b)
+	m := &b.s.memory.longLived
+	size := int64(n)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.used.Load()+size > m.limit.Max {

@@ -61,7 +61,8 @@ func (c *conn) sendHeld(h *held) {
 		c.changed.Wait()
 	}
 	for h.size() > 0 && !c.ended.Load() {
-		b, needsSave := h.take(), h.needsSave
+		b := h.take()
+		needsSave := h.needsSave
 		h.needsSave = false
 		if needsSave {
 			c.mu.Unlock()

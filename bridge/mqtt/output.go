@@ -51,10 +51,12 @@ func (b *buffer) addLarge(p *largePacket) {
 func (b *buffer) moveFrom(other *buffer) {
 	from := 0
 	for _, p := range other.large {
-		b.b, from = append(b.b, other.b[from:p.at]...), p.at
+		b.b = append(b.b, other.b[from:p.at]...)
+		from = p.at
 		b.addLarge(p)
 	}
-	b.b, other.large = append(b.b, other.b[from:]...), nil
+	b.b = append(b.b, other.b[from:]...)
+	other.large = nil
 }
 
 // size returns the size of the packets. b may be nil.
@@ -131,7 +133,9 @@ func (c *conn) flush() {
 
 // take removes and returns the buffer, or nil. The caller must call freeTaken. mu must be held.
 func (o *output) take() *buffer {
-	o.taken, o.buf, o.responses = o.buf, nil, 0
+	o.taken = o.buf
+	o.buf = nil
+	o.responses = 0
 	return o.taken
 }
 
@@ -162,7 +166,8 @@ func (c *conn) write(b *buffer, sent int) {
 			c.mu.Unlock()
 			return
 		}
-		b, sent = c.output.take(), 0
+		b = c.output.take()
+		sent = 0
 		c.mu.Unlock()
 	}
 }

@@ -68,7 +68,9 @@ type problemKey struct{ kind, client, user, address, limit string }
 
 // add adds t, or increments its count if it is already known.
 func (p *Problems) add(t problem.Problem) {
-	t.Client, t.User, t.Topic = displayName(t.Client), displayName(t.User), displayName(t.Topic)
+	t.Client = displayName(t.Client)
+	t.User = displayName(t.User)
+	t.Topic = displayName(t.Topic)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
@@ -80,7 +82,10 @@ func (p *Problems) add(t problem.Problem) {
 	}
 	e.LongestPause = max(e.LongestPause, now.Sub(e.Last))
 	e.Uncertain = t.Uncertain && (e.Uncertain || e.Count == 1)
-	e.Topic, e.Reason, e.Denied, e.Last = t.Topic, t.Reason, t.Denied, now
+	e.Topic = t.Topic
+	e.Reason = t.Reason
+	e.Denied = t.Denied
+	e.Last = now
 }
 
 // entry returns the entry for t. When too many devices have problems, additional devices at the same address
@@ -90,7 +95,8 @@ func (p *Problems) entry(t *problem.Problem) *problem.Problem {
 	if t.Kind == problem.DevicesLimited {
 		key.limit = t.Reason
 	}
-	sameKind, sameAddress := 0, 0
+	sameKind := 0
+	sameAddress := 0
 	for k := range p.all {
 		if k.kind == t.Kind {
 			sameKind++
@@ -137,7 +143,8 @@ func isCertain(p *problem.Problem) bool {
 // Recovered removes the entries of a previously rejected device that has now connected. Devices that have no
 // client ID, or use a new one for each connection, are recognized by their user.
 func (p *Problems) Recovered(client, user, address string) {
-	client, user = displayName(client), displayName(user)
+	client = displayName(client)
+	user = displayName(user)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	maps.DeleteFunc(p.all, func(k problemKey, _ *problem.Problem) bool {

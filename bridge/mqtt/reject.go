@@ -175,11 +175,13 @@ type rejectedBytes struct {
 
 // mayStoreRejected charges a rejected message to its principal, and reports whether it should be stored.
 func (s *Server) mayStoreRejected(principal quota.Principal, p *packet.Publish) bool {
-	r, size := &s.rejectedBytes, p.Size(packet.V5)+record.Overhead
+	r := &s.rejectedBytes
+	size := p.Size(packet.V5) + record.Overhead
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if time.Since(r.since) >= rejectedInterval {
-		r.since, r.byPrincipal = time.Now(), map[quota.Principal]int{}
+		r.since = time.Now()
+		r.byPrincipal = map[quota.Principal]int{}
 	}
 	if r.byPrincipal[principal] >= maxRejectedBytes {
 		return false

@@ -27,7 +27,9 @@ func (c *conn) address() string { return remoteIP(c.net) }
 
 // report records a problem with the client. It may be called from any goroutine.
 func (c *conn) report(t problem.Problem) {
-	t.Client, t.User, t.Address = c.client, c.user, c.address()
+	t.Client = c.client
+	t.User = c.user
+	t.Address = c.address()
 	c.s.problems.add(t)
 }
 

@@ -119,7 +119,8 @@ func (c *conn) next() (packet.Header, []byte, error) {
 			c.in.Truncate()
 			continue
 		}
-		c.clock.packetSince, c.clock.packetBytes = time.Time{}, 0
+		c.clock.packetSince = time.Time{}
+		c.clock.packetBytes = 0
 		if err == nil {
 			c.s.count.packetsIn.Inc()
 			if c.in.Buffered() > 0 {

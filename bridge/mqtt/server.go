@@ -92,15 +92,22 @@ func New(config Config) *Server {
 	s.connections = admission.NewTable(s.maxConnections(), s.maxConnections(), "connections", s.connectionLimit(&Listener{}), s.problems.ReportShortage)
 	s.packets = quota.Limit{Resource: fmt.Sprintf("memory for unfinished messages (%d MiB)", limits.MemoryBytes>>20), Waits: true, Report: s.problems.ReportShortage}
 	longLived := &s.memory.longLived
-	longLived.held, longLived.limit = map[*conn]int64{}, quota.Limit{Max: s.memory.max / 4 * 3, Report: s.problems.ReportShortage}
+	longLived.held = map[*conn]int64{}
+	longLived.limit = quota.Limit{Max: s.memory.max / 4 * 3, Report: s.problems.ReportShortage}
 	longLived.limit.Resource = fmt.Sprintf("subscriptions (%s of memory)", human.Bytes(longLived.limit.Max))
-	s.memory.queues.parent, s.memory.large.parent = s.memory, s.memory
+	s.memory.queues.parent = s.memory
+	s.memory.large.parent = s.memory
 	s.large = largeCache{memory: &s.memory.large, pinned: &s.memory.queues, all: map[largeKey]*largeMessage{}}
 	turns := &turnPool{size: max(minTurns, config.ConnectionMemory/turnMemory)}
-	s.shortTurns, s.bulkTurns = turns.newQueue(1), turns.newQueue(bulkDivisor)
-	s.connectTurns, s.subscribeTurns, s.closeTurns = turns.newQueue(8), turns.newQueue(4), turns.newQueue(2) // these need deep stacks
+	s.shortTurns = turns.newQueue(1)
+	s.bulkTurns = turns.newQueue(bulkDivisor)
+	// These need deep stacks.
+	s.connectTurns = turns.newQueue(8)
+	s.subscribeTurns = turns.newQueue(4)
+	s.closeTurns = turns.newQueue(2)
 	s.workers.running = &s.serving
-	s.subscribing.running, s.subscribing.spareDelay = &s.serving, subscribeSpareDelay
+	s.subscribing.running = &s.serving
+	s.subscribing.spareDelay = subscribeSpareDelay
 	s.scratch.New = func() any { return new(scratch) }
 	s.sessions = config.Sessions
 	if s.sessions == nil {

@@ -244,13 +244,15 @@ func redeliveryOptions(d session.Delivery, m *record.Message, subscriptions []pa
 func (c *conn) state() *session.State {
 	s := &session.State{}
 	c.mu.Lock()
-	d, restored := c.deliveries, c.restored
+	d := c.deliveries
+	restored := c.restored
 	c.mu.Unlock()
 	if !restored {
 		return nil
 	}
 	if d != nil {
-		s.Subscriptions, s.Positions = d.reader.Subscriptions(), d.reader.Positions()
+		s.Subscriptions = d.reader.Subscriptions()
+		s.Positions = d.reader.Positions()
 		s.Starts = d.reader.Starts()
 	}
 	c.mu.Lock()
@@ -348,7 +350,8 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 	} else if d.route != nil {
 		var m record.Mapper
 		opts := router.recordOptions(d, client, o.ProvenUser())
-		opts.Principal, err = o.Principal(), errDiskQuota
+		opts.Principal = o.Principal()
+		err = errDiskQuota
 		r := m.ToRecord(&w.Message, &opts, time.Now())
 		if d.route.Local || s.config.DiskQuota.Take(opts.Principal, client, w.Message.Size(packet.V5)) {
 			err = s.config.Appender.AppendFrom(noWait, ingest.Sender{}, d.partition, r, willCompletion(done), 0)

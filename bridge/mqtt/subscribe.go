@@ -35,7 +35,8 @@ func (c *conn) subscribe(body []byte) error {
 			options |= packet.BridgeOptions
 		}
 		sub := packet.Subscription{Filter: string(filter), Options: options, ID: id}
-		reason, saved := packet.QuotaExceeded, false
+		reason := packet.QuotaExceeded
+		saved := false
 		if len(ack.Reasons) < c.s.limits.Subscriptions { // bounds the time spent on a packet with many filters
 			saved = c.reader != nil && c.reader.Find(sub.Filter) == sub && !c.unsaved[sub.Filter]
 			reason = c.subscribeOne(sub)

@@ -63,7 +63,8 @@ func newSysTopics(s *Server) *sysTopics {
 }
 
 func (t *sysTopics) addCounts() {
-	s, n := t.s, t.s.count
+	s := t.s
+	n := t.s.count
 	counts := map[string]func() int{
 		"clients/connected":   func() int { now, _ := s.clientCounts(); return now },
 		"clients/maximum":     func() int { _, maximum := s.clientCounts(); return maximum },

@@ -87,7 +87,8 @@ func (t *tcpConn) detach(epoll int) {
 	}
 	_ = unix.EpollCtl(epoll, unix.EPOLL_CTL_DEL, t.fd, nil) // fails if the connection has never been idle
 	t.file.Close()
-	t.fd, t.file = fd, nil
+	t.fd = fd
+	t.file = nil
 }
 
 // try makes a nonblocking system call, unless the connection is registered with the poller. It returns EAGAIN
@@ -154,8 +155,10 @@ func netError(op string, err error) error {
 func (t *tcpConn) Close() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	fd, file := t.fd, t.file
-	t.fd, t.file = -1, nil
+	fd := t.fd
+	file := t.file
+	t.fd = -1
+	t.file = nil
 	switch {
 	case fd < 0:
 		return net.ErrClosed

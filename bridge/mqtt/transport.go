@@ -95,7 +95,8 @@ func (c *conn) readCertificate() (user string, err error) {
 		return "", nil
 	}
 	state := e.ConnectionState()
-	e.peer.Chain, c.credentials.Peer = state.PeerCertificates, &e.peer
+	e.peer.Chain = state.PeerCertificates
+	c.credentials.Peer = &e.peer
 	return e.certs.User(&state)
 }
 

@@ -146,14 +146,16 @@ func (c *conn) inTurn(q *turnQueue, w *workers, task func(endTurn func())) {
 // queueTurn has a worker serve c when it is c's turn. The caller must own c, and must not use it afterward.
 func (c *conn) queueTurn() {
 	queue := c.s.shortTurns
-	c.clock.bulk, c.clock.turnLeft = false, shortTurnBytes
+	c.clock.bulk = false
+	c.clock.turnLeft = shortTurnBytes
 	switch {
 	case c.router == nil:
 		queue = c.s.connectTurns
 	case c.in.Buffered() > 0: // a short turn frees the buffer sooner
 	case c.isCrowded() && c.unreadSize() > shortTurnBytes:
 		queue = c.s.bulkTurns
-		c.clock.bulk, c.clock.turnLeft = true, bulkTurnBytes
+		c.clock.bulk = true
+		c.clock.turnLeft = bulkTurnBytes
 	}
 	c.queued.Store(true)
 	c.inTurn(queue, &c.s.workers, func(endTurn func()) {

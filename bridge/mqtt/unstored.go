@@ -120,7 +120,8 @@ func (s *Server) runUnstored() {
 func (u *unstored) take() (all []record.Unstored) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	all, u.queue = u.queue, nil
+	all = u.queue
+	u.queue = nil
 	u.running = len(all) > 0
 	return all
 }

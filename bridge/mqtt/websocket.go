@@ -254,7 +254,8 @@ func (w *webSocket) upgrade() error {
 	if errors.As(err, &network) || errors.Is(err, io.EOF) {
 		return err
 	}
-	status, rejection := http.StatusBadRequest, "its HTTP request can't be read"
+	status := http.StatusBadRequest
+	rejection := "its HTTP request can't be read"
 	if err == nil && in.Buffered() == 0 {
 		status, rejection = w.checkRequest(r)
 	}
@@ -298,7 +299,8 @@ func (w *webSocket) checkRequest(r *http.Request) (status int, rejection string)
 // allows reports whether the request's origin may connect. Only browsers send an Origin header; requests
 // without one are allowed.
 func (w *webSocket) allows(r *http.Request) bool {
-	origin, origins := r.Header.Get("Origin"), w.listener.Origins
+	origin := r.Header.Get("Origin")
+	origins := w.listener.Origins
 	if origin == "" || slices.Contains(origins, "*") || slices.ContainsFunc(origins, func(o string) bool { return strings.EqualFold(o, origin) }) {
 		return true
 	}

@@ -105,7 +105,8 @@ func newSocketWriter() *socketWriter {
 // writeSome writes as much of b as it can, and returns the number of bytes written. It ignores errors, since
 // the next write will return them.
 func (s *socketWriter) writeSome(socket syscall.RawConn, b []byte) int {
-	s.b, s.n = b, 0
+	s.b = b
+	s.n = 0
 	_ = socket.Control(s.write)
 	s.b = nil
 	return s.n

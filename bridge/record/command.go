@@ -60,7 +60,8 @@ func ParseBarrier(text string) (b Barrier) {
 	stream := ""
 	for position := range strings.SplitSeq(text, ",") {
 		if name, rest, named := strings.Cut(position, "/"); named {
-			stream, position = name, rest
+			stream = name
+			position = rest
 		}
 		partitionText, offsetText, _ := strings.Cut(position, ":")
 		partition, partitionErr := strconv.ParseInt(partitionText, 10, 32)

@@ -33,7 +33,8 @@ func ParseNumbered(r *batch.Record, client string) (n Numbered, ok bool) {
 			id, number, _ := bytes.Cut(h.Value, []byte{'.'})
 			a, err := strconv.ParseUint(string(id), 10, 16)
 			b, err2 := strconv.ParseUint(string(number), 16, 32)
-			n, ok = Numbered{uint16(a), uint32(b)}, err == nil && err2 == nil
+			n = Numbered{uint16(a), uint32(b)}
+			ok = err == nil && err2 == nil
 		}
 	}
 	return n, ok && isClient

@@ -59,7 +59,9 @@ type ReplayableRange struct {
 // Add merges the range of another log into s.
 func (s *ReplayableRange) Add(o ReplayableRange) {
 	s.HasRecords = s.HasRecords || o.HasRecords
-	s.Oldest, s.Newest, s.CompleteFrom = Earlier(s.Oldest, o.Oldest), later(s.Newest, o.Newest), later(s.CompleteFrom, o.CompleteFrom)
+	s.Oldest = Earlier(s.Oldest, o.Oldest)
+	s.Newest = later(s.Newest, o.Newest)
+	s.CompleteFrom = later(s.CompleteFrom, o.CompleteFrom)
 }
 
 // Earlier returns the earlier of two times, ignoring zero values.

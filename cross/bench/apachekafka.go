@@ -56,7 +56,8 @@ type kafkaBench struct {
 func apacheKafka(ctx context.Context, p *plan) error {
 	r := &kafkaBench{plan: p, rowDuration: *kafkaRowDuration, readBytes: 128 << 20}
 	if p.quick {
-		r.rowDuration, r.readBytes = time.Second, 4<<20
+		r.rowDuration = time.Second
+		r.readBytes = 4 << 20
 	}
 	libs, err := apachekafka.FetchVersion(ctx, "build/kafka", apachekafka.Version, func(string, ...any) {})
 	if err != nil {
@@ -82,7 +83,8 @@ func apacheKafka(ctx context.Context, p *plan) error {
 
 // warmUp sends Apache Kafka many small requests to warm up the JVM's JIT compiler.
 func (r *kafkaBench) warmUp(ctx context.Context) error {
-	l, topic := kafkaLoad{clients: 2, partitions: 2, batchBytes: 1 << 10}, r.newTopic()
+	l := kafkaLoad{clients: 2, partitions: 2, batchBytes: 1 << 10}
+	topic := r.newTopic()
 	if _, err := l.produce(ctx, r.apache.Addr(), topic, r.rowDuration/8, r.readBytes); err != nil {
 		return err
 	}

@@ -125,12 +125,15 @@ func measureBacklog(ctx context.Context, p *plan, bytes int64, loads ...load.Loa
 	defer g.Kill()
 	step := func(do func() error) {
 		peak, stepErr := peakRSSDuring(g.Process(), do)
-		rss, err = append(rss, float64(peak)/1e6), errors.Join(err, stepErr)
+		rss = append(rss, float64(peak)/1e6)
+		err = errors.Join(err, stepErr)
 	}
 	phase := fullOrQuick(p, 4*time.Second, 500*time.Millisecond)
 	step(func() error { return retry.Sleep(ctx, phase) })
 	for _, l := range loads {
-		l.Addresses, l.Size, l.Duration = []string{g.Address}, 256, phase
+		l.Addresses = []string{g.Address}
+		l.Size = 256
+		l.Duration = phase
 		step(func() error { _, err := load.Run(ctx, l); return err })
 	}
 	uplink.Restore(broker.address())

@@ -106,8 +106,10 @@ func (p *plan) measureBoard(ctx context.Context, backlog int) (r boardResult, er
 // drainUnderLoad ends the outage while the devices keep publishing. It returns the transfer and the messages
 // that were published during its measured interval.
 func (c *cell) drainUnderLoad(ctx context.Context) (t transfer, during []*message, err error) {
-	stored, start := len(c.replay.messages), time.Now()
-	drained, published := make(chan struct{}), make(chan error)
+	stored := len(c.replay.messages)
+	start := time.Now()
+	drained := make(chan struct{})
+	published := make(chan error)
 	go func() {
 		var err error
 		for err == nil && !retry.IsReady(drained) {

@@ -21,7 +21,8 @@ func catchUp(ctx context.Context, p *plan) error {
 		"link, site", "backlog", "sender", "first record after, s", "records/s", "Cistern is", "% of the link's rate", "bytes per reading")
 	for _, link := range p.links {
 		for _, nodes := range p.nodes {
-			name, backlog := link.name+", "+siteName(nodes), cmp.Or(p.backlog, link.backlog/fullOrQuick(p, 1, 10))
+			name := link.name + ", " + siteName(nodes)
+			backlog := cmp.Or(p.backlog, link.backlog/fullOrQuick(p, 1, 10))
 			ours, records, err := p.drainBacklog(ctx, link, nodes, backlog)
 			if err != nil {
 				return fmt.Errorf("%s: %w", name, err)
@@ -82,7 +83,8 @@ func (c *cell) buildBacklog(ctx context.Context, n int) error {
 // endOutage restores the uplink and measures the transfer until a total of n records have arrived or limit
 // has elapsed.
 func (c *cell) endOutage(ctx context.Context, n int, limit time.Duration) (transfer, error) {
-	before, start := len(c.observer.seen()), time.Now()
+	before := len(c.observer.seen())
+	start := time.Now()
 	c.uplink.Restore(c.upstream)
 	if err := c.observer.await(ctx, before+1, hangTimeout); err != nil {
 		return transfer{}, err

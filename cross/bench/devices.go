@@ -14,7 +14,8 @@ import (
 // connectStorm measures how long it takes to authenticate many devices that connect at the same time, as
 // they do after a power outage. docs/reference/security.md quotes the result.
 func connectStorm(ctx context.Context, p *plan) error {
-	dir, file := filepath.Join(p.dir, "gateway"), filepath.Join(p.dir, "users")
+	dir := filepath.Join(p.dir, "gateway")
+	file := filepath.Join(p.dir, "users")
 	defer os.RemoveAll(dir)
 	credentials := make([]load.ConnectOptions, fullOrQuick(p, 3000, 20))
 	err := users.Edit(file, func(f *users.File) (err error) {

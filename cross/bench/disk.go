@@ -98,7 +98,8 @@ func bytesPerRecord(dir string, stored int64) (float64, error) {
 			return nil
 		}
 		h, err := packed.ReadHeader(f, info.Size())
-		packedBytes, packedRecords = packedBytes+allocated(info), packedRecords+h.Next-h.First
+		packedBytes = packedBytes + allocated(info)
+		packedRecords = packedRecords + h.Next - h.First
 		return err
 	})
 	if packedRecords == 0 {

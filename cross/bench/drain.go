@@ -33,7 +33,8 @@ func drainCPU(ctx context.Context, p *plan) error {
 				rates[method] = append(rates[method], float64(got.Records)/cpu.Seconds())
 			}
 		}
-		ours, franzGo := median(rates["drain"]), median(rates["franz-go"])
+		ours := median(rates["drain"])
+		franzGo := median(rates["franz-go"])
 		name := fmt.Sprintf("drain of batches of %d records", records)
 		if large {
 			p.figure(name+", records per CPU second relative to franz-go", ours/franzGo, atLeast(5))
@@ -49,7 +50,8 @@ func drainLink(ctx context.Context, p *plan) error {
 	link := rig.Link{RoundTrip: 300 * time.Millisecond, BitsPerSecond: 20_000_000}
 	t := newTable(p.out, "A high-latency link", "20 Mbit/s, 300 ms round trip, simulated by a proxy.", "batches, KiB", "link utilization, %")
 	for _, c := range []DrainParams{{Records: 4000, Codec: metadata.CodecNone}, {Records: 1000, Codec: metadata.CodecGzip}} {
-		c.Method, c.Bytes = "drain", fullOrQuick[int64](p, 40<<20, 8<<20)
+		c.Method = "drain"
+		c.Bytes = fullOrQuick[int64](p, 40<<20, 8<<20)
 		got, _, err := drainToStub(ctx, c, link)
 		if err != nil {
 			return err

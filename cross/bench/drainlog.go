@@ -41,7 +41,8 @@ func newRepeatingLog(c DrainParams) (*repeatingLog, error) {
 	if l.mem, err = unix.Mmap(-1, 0, repeatedBytes+metadata.MaxBatchBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON); err != nil {
 		return nil, fmt.Errorf("allocating memory for the log: %w", err)
 	}
-	rng, total := rand.New(rand.NewPCG(1, 2)), int64(0)
+	rng := rand.New(rand.NewPCG(1, 2))
+	total := int64(0)
 	for used := 0; used < repeatedBytes && len(l.batches) < maxRepeated; {
 		b, err := readings(rng, c)
 		if err != nil {
@@ -49,7 +50,8 @@ func newRepeatingLog(c DrainParams) (*repeatingLog, error) {
 		}
 		copy(l.mem[used:], b)
 		l.batches = append(l.batches, l.mem[used:used+len(b)])
-		used, total = used+len(b), total+int64(len(b))
+		used = used + len(b)
+		total = total + int64(len(b))
 	}
 	rounds := max(1, c.Bytes*int64(len(l.batches))/total)
 	l.repeatEnd = rounds * l.batchRecords
@@ -100,10 +102,13 @@ func (l *repeatingLog) Read(offset int64, buf []byte, maxSize int) ([]byte, erro
 	begin := len(buf)
 	for offset < l.repeatEnd+int64(len(l.fresh)) {
 		var b []byte
-		first, next := offset, offset+1
+		first := offset
+		next := offset + 1
 		if offset < l.repeatEnd {
 			n := offset / l.batchRecords
-			b, first, next = l.batches[n%int64(len(l.batches))], n*l.batchRecords, (n+1)*l.batchRecords
+			b = l.batches[n%int64(len(l.batches))]
+			first = n * l.batchRecords
+			next = (n + 1) * l.batchRecords
 		} else {
 			b = l.fresh[offset-l.repeatEnd]
 		}

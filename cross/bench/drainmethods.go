@@ -82,9 +82,12 @@ func drainWith(c DrainParams, l *repeatingLog, cfg drain.Config, meanwhile func(
 	if err != nil {
 		return err
 	}
-	done, end := make(chan struct{}), l.HighWatermark()
+	done := make(chan struct{})
+	end := l.HighWatermark()
 	var once sync.Once
-	cfg.Sink, cfg.State, cfg.Logger = sink, noState{}, logger
+	cfg.Sink = sink
+	cfg.State = noState{}
+	cfg.Logger = logger
 	cfg.OnCursor = func(_ metadata.PartitionID, offset int64) {
 		if offset >= end {
 			once.Do(func() { close(done) })

@@ -15,7 +15,8 @@ import (
 // failover replays the whole data set through a three-node site, cutting the uplink and killing the leader
 // along the way.
 func failover(ctx context.Context, p *plan) error {
-	readings, rate := min(len(p.data.Readings), fullOrQuick(p, len(p.data.Readings), 5000)), cmp.Or(p.rate, 1000)
+	readings := min(len(p.data.Readings), fullOrQuick(p, len(p.data.Readings), 5000))
+	rate := cmp.Or(p.rate, 1000)
 	t := newTable(p.out, "Outage and failover", fmt.Sprintf("A three-node site receives %d readings/s. The uplink is down from 20 %% to 50 %% of the readings. "+
 		"When the backlog starts to arrive, the leader is killed with SIGKILL; it is restarted at 80 %%. "+
 		"The devices are connected to the other two gateways, so none has to resend, which with QoS 1 could store a reading twice.", rate),

@@ -30,9 +30,12 @@ func throughput(ctx context.Context, p *plan) error {
 					if err := errors.Join(ringErr, err); err != nil {
 						return err
 					}
-					rings, journals = append(rings, ring.perSecond()), append(journals, journal.perSecond())
+					rings = append(rings, ring.perSecond())
+					journals = append(journals, journal.perSecond())
 				}
-				name, ring, ours := fmt.Sprint(s, " on ", device.name), median(rings), median(journals)
+				name := fmt.Sprint(s, " on ", device.name)
+				ring := median(rings)
+				ours := median(journals)
 				if s.SimulateSDCard {
 					p.figure("journal, "+name+", records/s relative to the ring", ours/ring, atLeast(0.9))
 				}
@@ -87,7 +90,9 @@ func wear(ctx context.Context, p *plan, disk *rig.Disk) error {
 		{JournalParams{Producers: 256, Batch: 1, Size: 128, Partitions: 256, SimulateSDCard: true}, 0},
 	} {
 		s := row.JournalParams
-		s.Dir, s.Disk, s.Duration = filepath.Join(disk.Dir, "cell"), disk, 4*p.duration // run longer, since the final sync is counted too
+		s.Dir = filepath.Join(disk.Dir, "cell")
+		s.Disk = disk
+		s.Duration = 4 * p.duration // run longer, since the final sync is counted too
 		r, err := measure(ctx, openSegstore, s)
 		if err != nil {
 			return err

@@ -50,7 +50,10 @@ type work struct {
 	elapsed time.Duration
 }
 
-func (w *work) add(more work)       { w.bytes, w.elapsed = w.bytes+more.bytes, w.elapsed+more.elapsed }
+func (w *work) add(more work) {
+	w.bytes = w.bytes + more.bytes
+	w.elapsed = w.elapsed + more.elapsed
+}
 func (w work) mbPerSecond() float64 { return float64(w.bytes) / 1e6 / w.elapsed.Seconds() } // per second
 
 // runClients runs n clients concurrently, waits for all of them, and returns the first error. Each client adds
@@ -102,7 +105,8 @@ func (l kafkaLoad) produce(ctx context.Context, address, topic string, d time.Du
 			return work{}, err
 		}
 	}
-	values, end := kafkaValues(), time.Now().Add(d)
+	values := kafkaValues()
+	end := time.Now().Add(d)
 	return runClients(l.clients, func(i int, done *atomic.Int64) error {
 		results := kgo.AbortingFirstErrPromise(clients[i])
 		for done.Load() < maxBytes && time.Now().Before(end) {
@@ -161,7 +165,8 @@ func syncLoop(name string, size int, d time.Duration) (work, error) {
 	if err != nil {
 		return work{}, err
 	}
-	chunk, end := kafkaValues()[:size], time.Now().Add(d)
+	chunk := kafkaValues()[:size]
+	end := time.Now().Add(d)
 	w, err := runClients(1, func(_ int, done *atomic.Int64) error {
 		for done.Load() < maxTurnBytes && time.Now().Before(end) {
 			if _, err := f.WriteAt(chunk, done.Add(int64(size))-int64(size)); err != nil {
@@ -186,11 +191,16 @@ type consumer struct {
 // It returns the total size of the complete batches, and whether every partition has been read to its end.
 func (c *consumer) fetchAll(topic string, offsets []int64) (size int, atEnd bool, err error) {
 	req := kmsg.NewPtrFetchRequest()
-	req.Version, req.MaxWaitMillis, req.MinBytes, req.MaxBytes = 11, 500, 1, 50<<20
+	req.Version = 11
+	req.MaxWaitMillis = 500
+	req.MinBytes = 1
+	req.MaxBytes = 50 << 20
 	req.Topics = []kmsg.FetchRequestTopic{{Topic: topic}}
 	for i, offset := range offsets {
 		p := kmsg.NewFetchRequestTopicPartition()
-		p.Partition, p.FetchOffset, p.PartitionMaxBytes = int32(i), offset, 1<<20
+		p.Partition = int32(i)
+		p.FetchOffset = offset
+		p.PartitionMaxBytes = 1 << 20
 		req.Topics[0].Partitions = append(req.Topics[0].Partitions, p)
 	}
 	if _, err := c.nc.Write(kmsg.NewRequestFormatter().AppendRequest(nil, req, 1)); err != nil {
@@ -217,7 +227,9 @@ func (c *consumer) fetchAll(topic string, offsets []int64) (size int, atEnd bool
 			if err != nil || h.Size() > len(records) { // Apache Kafka may truncate the last batch
 				break
 			}
-			offsets[p.Partition], size, records = h.NextOffset(), size+h.Size(), records[h.Size():]
+			offsets[p.Partition] = h.NextOffset()
+			size = size + h.Size()
+			records = records[h.Size():]
 		}
 		atEnd = atEnd && offsets[p.Partition] >= p.HighWatermark
 	}

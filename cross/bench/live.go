@@ -79,7 +79,8 @@ func (p *plan) measureLive(ctx context.Context, link referenceLink, nodes, rate 
 		return r, err
 	}
 	r.messages = c.replay.next(rate * int(duration/time.Second))
-	start, before := time.Now(), c.uplink.Traffic()
+	start := time.Now()
+	before := c.uplink.Traffic()
 	if err := c.replay.publishAt(ctx, rate, r.messages); err != nil {
 		return r, err
 	}
@@ -111,7 +112,8 @@ func backlogGrowth(messages []*message, start time.Time, elapsed time.Duration) 
 func meanBacklog(messages []*message, from time.Time, length time.Duration) float64 {
 	var waited time.Duration
 	for _, m := range messages {
-		begin, end := max(0, m.acked.Sub(from)), min(length, m.arrived.Sub(from))
+		begin := max(0, m.acked.Sub(from))
+		end := min(length, m.arrived.Sub(from))
 		waited += max(0, end-begin)
 	}
 	return waited.Seconds() / length.Seconds()

@@ -95,9 +95,11 @@ func run(ctx context.Context, args []string) error {
 	flag.StringVar(&p.dir, "dir", "build/bench-data", "directory on the disk to measure")
 	flag.Parse()
 	if p.quick {
-		p.rounds, p.duration = 1, 50*time.Millisecond
+		p.rounds = 1
+		p.duration = 50 * time.Millisecond
 	}
-	all, reference := referenceSections, false
+	all := referenceSections
+	reference := false
 	switch {
 	case *journal:
 		all = journalSections

@@ -78,15 +78,19 @@ func measure(ctx context.Context, open func(JournalParams, vfs.FS) (Journal, err
 		return r, err
 	}
 	before, beforeErr := s.counters()
-	commits, start := j.Commits(), time.Now()
+	commits := j.Commits()
+	start := time.Now()
 	latencies, err := appendFor(ctx, j, s, pool, s.Duration)
-	r.Commits, r.Seconds = float64(j.Commits()-commits), time.Since(start).Seconds()
+	r.Commits = float64(j.Commits() - commits)
+	r.Seconds = time.Since(start).Seconds()
 	after, afterErr := s.counters()
-	r.Records, r.Device = float64(len(latencies)*s.Batch), after.Minus(before)
+	r.Records = float64(len(latencies) * s.Batch)
+	r.Device = after.Minus(before)
 	r.Payload = r.Records * float64(s.Size)
 	if n := len(latencies); n > 0 {
 		slices.Sort(latencies)
-		r.P50, r.P99 = latencies[n/2], latencies[(n-1)*99/100]
+		r.P50 = latencies[n/2]
+		r.P99 = latencies[(n-1)*99/100]
 	}
 	return r, errors.Join(err, beforeErr, afterErr)
 }
@@ -103,7 +107,8 @@ func (s JournalParams) counters() (rig.Counters, error) {
 // again as soon as its previous append returns, or once per s.Pace if that is set.
 func appendFor(ctx context.Context, j Journal, s JournalParams, pool [][][]byte, d time.Duration) ([]time.Duration, error) {
 	var running sync.WaitGroup
-	each, failed := make([][]time.Duration, s.Producers), make([]error, s.Producers)
+	each := make([][]time.Duration, s.Producers)
+	failed := make([]error, s.Producers)
 	limited, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
 	for p, records := range pool {

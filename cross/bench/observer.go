@@ -41,7 +41,8 @@ type observer struct {
 
 // add stores records that were read at the same time.
 func (o *observer) add(records ...*kgo.Record) {
-	at, traffic := time.Now(), o.traffic()
+	at := time.Now()
+	traffic := o.traffic()
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for _, r := range records {

@@ -37,7 +37,8 @@ const (
 // there.
 func outage(ctx context.Context, p *plan) (err error) {
 	o := &outageRun{plan: p, schedule: schedule{DataFile: p.dataFile, Readings: cmp.Or(p.readings, fullOrQuick(p, outageReadings, 30_000))}}
-	o.Start, o.Interval = time.Now().Add(-outageLength), outageLength/time.Duration(o.Readings)
+	o.Start = time.Now().Add(-outageLength)
+	o.Interval = outageLength / time.Duration(o.Readings)
 	o.maxBytes = fullOrQuick(p, "1GiB", "64MiB")
 	o.table = newTable(p.out, "A 30-day outage", fmt.Sprintf("%d readings, one per commit, on gateways with `max_bytes = %q`.", o.Readings, o.maxBytes), "step", "result")
 	defer o.close()
@@ -134,7 +135,8 @@ func (o *outageRun) store(ctx context.Context) error {
 	o.figure("outage: disk bytes per reading, with the journal", each, atMost(40))
 
 	// Skip the first sample, taken at 10%, when buffers and caches are still filling.
-	early, late := r.Memory[1], r.Memory[len(r.Memory)-1]
+	early := r.Memory[1]
+	late := r.Memory[len(r.Memory)-1]
 	o.report("memory after 20 % and 100 %", "RSS %.1f and %.1f MiB, live heap %.1f and %.1f MiB, both with the data set",
 		mib(early.RSS), mib(late.RSS), mib(early.LiveHeap), mib(late.LiveHeap))
 	o.figure("outage: growth of the live heap from 20 % to 100 % of the backlog, MiB", mib(late.LiveHeap-early.LiveHeap), atMost(1))
@@ -296,8 +298,10 @@ func (o *outageRun) drain(ctx context.Context) error {
 		return err
 	}
 	defer stop()
-	total, uplink := o.Readings+1, o.site.Uplink
-	start, before := time.Now(), uplink.Traffic()
+	total := o.Readings + 1
+	uplink := o.site.Uplink
+	start := time.Now()
+	before := uplink.Traffic()
 	uplink.Restore(o.kafka.address)
 	err = poll(ctx, outageLimit, func() bool {
 		arrived, err := check.result()

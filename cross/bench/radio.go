@@ -141,7 +141,8 @@ func (c *radioCell) trickle(ctx context.Context) (radioResult, error) {
 	if err != nil {
 		return radioResult{}, err
 	}
-	each, latency := perSecond/trickleRate, percentile(messages, 99, (*message).uplinkTime)
+	each := perSecond / trickleRate
+	latency := percentile(messages, 99, (*message).uplinkTime)
 	return radioResult{figure: each, columns: []any{count(each), count(monthlyMB(perSecond)), count(millis(latency))}}, nil
 }
 
@@ -155,10 +156,12 @@ func monthlyMB(bytesPerSecond float64) float64 { return bytesPerSecond * month.S
 // bill publishes rate readings per second. It returns the IP bytes per second in both directions and the messages,
 // both without the time that the sender gets to settle.
 func (c *radioCell) bill(ctx context.Context, rate int) (perSecond float64, messages []*message, err error) {
-	settle, span := fullOrQuick(c.plan, 45*time.Second, time.Second), fullOrQuick(c.plan, billedSpan, 3*time.Second)
+	settle := fullOrQuick(c.plan, 45*time.Second, time.Second)
+	span := fullOrQuick(c.plan, billedSpan, 3*time.Second)
 	for _, phase := range []time.Duration{settle, span} {
 		messages = c.replay.next(rate * int(phase/time.Second))
-		start, before := time.Now(), c.radio.Traffic()
+		start := time.Now()
+		before := c.radio.Traffic()
 		if err := c.replay.publishAt(ctx, rate, messages); err != nil {
 			return 0, nil, err
 		}
@@ -172,7 +175,8 @@ func (c *radioCell) bill(ctx context.Context, rate int) (perSecond float64, mess
 }
 
 func (c *radioCell) windows(ctx context.Context) (r radioResult, err error) {
-	gap, length := fullOrQuick(c.plan, 100*time.Second, time.Second), fullOrQuick(c.plan, 30*time.Second, 3*time.Second)
+	gap := fullOrQuick(c.plan, 100*time.Second, time.Second)
+	length := fullOrQuick(c.plan, 30*time.Second, 3*time.Second)
 	lostAt := time.Now()
 	if err := c.storeBacklog(ctx); err != nil {
 		return r, err
@@ -201,7 +205,8 @@ func (c *radioCell) windows(ctx context.Context) (r radioResult, err error) {
 	r.figure = 100
 	for _, start := range starts {
 		window := arrivedWithin(arrivals, start, length)
-		delay, share := "–", c.usefulPercent(window, length)
+		delay := "–"
+		share := c.usefulPercent(window, length)
 		if len(window) > 0 {
 			delay = tenths(window[0].at.Sub(start).Seconds())
 		}

@@ -245,7 +245,8 @@ func (c *radioCell) storeBacklog(ctx context.Context) error {
 // unless all have arrived exactly once and in order. Only the Mosquitto bridge may send duplicates, as QoS 1 allows.
 func (c *radioCell) finish(ctx context.Context) (arrivals []arrival, err error) {
 	c.radio.Set(rig.Conditions{})
-	known, checked := map[string]bool{}, 0
+	known := map[string]bool{}
+	checked := 0
 	for len(arrivals) < len(c.replay.messages) {
 		if err := c.observer.await(ctx, checked+1, hangTimeout); err != nil {
 			return nil, fmt.Errorf("%d readings are missing: %w", len(c.replay.messages)-len(arrivals), err)

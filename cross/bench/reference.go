@@ -64,7 +64,8 @@ type workload struct {
 }
 
 func (w *workload) defineFlags() {
-	w.links, w.nodes = []referenceLink{lte, satellite}, []int{1, 3}
+	w.links = []referenceLink{lte, satellite}
+	w.nodes = []int{1, 3}
 	flag.StringVar(&w.dataFile, "data", "", dataset.FlagUsage)
 	flag.Func("link", "only this link: lte or satellite (default: both)", func(name string) error {
 		i := slices.IndexFunc(w.links, func(l referenceLink) bool { return strings.EqualFold(l.name, name) })

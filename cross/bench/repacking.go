@@ -69,7 +69,8 @@ func (p *plan) steadyCost(ctx context.Context, program string) error {
 			if err != nil {
 				return fmt.Errorf("%s, %d readings/s: %w", m.name, rate, err)
 			}
-			writes, p99 := ours.bytesPerCommit/old.bytesPerCommit, ours.p99.Seconds()/old.p99.Seconds()
+			writes := ours.bytesPerCommit / old.bytesPerCommit
+			p99 := ours.p99.Seconds() / old.p99.Seconds()
 			t.row(m.name, rate, count(s.duration.Seconds()), ours.repacked, ours.newSlots, count(old.bytesPerCommit), count(ours.bytesPerCommit), fmt.Sprintf("%.3f", writes),
 				millis(old.p99), millis(ours.p99), p99)
 			name := fmt.Sprintf("repacking, %s, %d/s: ", m.name, rate)
@@ -212,11 +213,14 @@ func startOffline(ctx context.Context, program, dir, config string) (*rig.Gatewa
 // saturatedCost compares the maximum throughput of fresh gateways with default settings on the host's disk.
 // The two binaries run alternately.
 func (p *plan) saturatedCost(ctx context.Context, program string) error {
-	rounds, duration := fullOrQuick(p, 5, 1), fullOrQuick(p, 10*time.Second, time.Second/2)
+	rounds := fullOrQuick(p, 5, 1)
+	duration := fullOrQuick(p, 10*time.Second, time.Second/2)
 	t := newTable(p.out, "Saturated throughput", fmt.Sprintf("Messages of 256 bytes; the median of %d rounds of %s.", rounds, duration),
 		"clients × in flight", "messages/s: baseline", "with repacking", "ratio")
 	for _, l := range []load.Load{{Clients: maxDevices, InFlight: 1}, {Clients: 128, InFlight: 32}} {
-		l.Size, l.Warmup, l.Duration = 256, duration/10, duration
+		l.Size = 256
+		l.Warmup = duration / 10
+		l.Duration = duration
 		var rates [2][]float64
 		for range rounds {
 			for i, binary := range []string{p.baseline, program} {
@@ -227,7 +231,9 @@ func (p *plan) saturatedCost(ctx context.Context, program string) error {
 				rates[i] = append(rates[i], rate)
 			}
 		}
-		name, old, ours := fmt.Sprintf("%d × %d", l.Clients, l.InFlight), median(rates[0]), median(rates[1])
+		name := fmt.Sprintf("%d × %d", l.Clients, l.InFlight)
+		old := median(rates[0])
+		ours := median(rates[1])
 		t.row(name, count(old), count(ours), ours/old)
 		p.figure("repacking, "+name+": saturated throughput, as a multiple", ours/old, atLeast(0.95))
 	}

@@ -86,7 +86,8 @@ func (r *ring) run() {
 		seq     uint64
 	)
 	for first := range r.queue {
-		group, waiting = append(group[:0], make([]byte, ringHeader)...), waiting[:0]
+		group = append(group[:0], make([]byte, ringHeader)...)
+		waiting = waiting[:0]
 		for a, ok := first, true; ok; a, ok = r.nextInGroup(len(group)) {
 			for _, record := range a.records {
 				group = binary.AppendUvarint(group, uint64(len(record)))

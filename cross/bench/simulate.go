@@ -129,7 +129,9 @@ func simulate(s simulation) (string, error) {
 	if finished := s.UntilFull && errors.Is(err, ingest.ErrFull); err != nil && !finished {
 		return "", err
 	}
-	r.Readings, r.Commits, r.Seconds = w.acked.Load(), w.store.Stats().Commits, time.Since(start).Seconds()
+	r.Readings = w.acked.Load()
+	r.Commits = w.store.Stats().Commits
+	r.Seconds = time.Since(start).Seconds()
 	text, err := json.Marshal(r)
 	if err := errors.Join(err, os.WriteFile(s.resultFile(), text, 0o644)); err != nil {
 		return "", err

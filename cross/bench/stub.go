@@ -106,7 +106,8 @@ func readFrame(r io.Reader, buf []byte) ([]byte, error) {
 
 // reply decodes a request and returns the encoded response, or nil if the request is invalid.
 func (s *stubBroker) reply(request []byte) []byte {
-	key, version := int16(binary.BigEndian.Uint16(request)), int16(binary.BigEndian.Uint16(request[2:]))
+	key := int16(binary.BigEndian.Uint16(request))
+	version := int16(binary.BigEndian.Uint16(request[2:]))
 	req := kmsg.RequestForKey(key)
 	if req == nil {
 		return nil
@@ -138,7 +139,8 @@ func (s *stubBroker) respond(req kmsg.Request) kmsg.Response {
 		}
 	case *kmsg.MetadataResponse:
 		resp.Brokers = []kmsg.MetadataResponseBroker{{NodeID: 1, Host: s.host, Port: s.port}}
-		resp.ClusterID, resp.ControllerID = kmsg.StringPtr("stubBroker"), 1
+		resp.ClusterID = kmsg.StringPtr("stubBroker")
+		resp.ControllerID = 1
 		for _, t := range req.(*kmsg.MetadataRequest).Topics {
 			resp.Topics = append(resp.Topics, kmsg.MetadataResponseTopic{Topic: t.Topic,
 				Partitions: []kmsg.MetadataResponseTopicPartition{{Leader: 1, Replicas: []int32{1}, ISR: []int32{1}}}})
@@ -177,7 +179,8 @@ func (s *stubBroker) produced(req *kmsg.ProduceRequest, resp *kmsg.ProduceRespon
 			out.Partitions = append(out.Partitions, kmsg.ProduceResponseTopicPartition{Partition: p.Partition, BaseOffset: s.ends[t.Topic]})
 			s.ends[t.Topic] += int64(h.Count)
 			if s.received.Batches == 0 {
-				s.received.First, s.received.FirstLen = now, int64(len(p.Records))
+				s.received.First = now
+				s.received.FirstLen = int64(len(p.Records))
 			}
 			if age := now.Sub(time.UnixMilli(h.BaseTimestamp)); age < backlogAge/2 {
 				s.received.Fresh = append(s.received.Fresh, age.Seconds())

@@ -71,7 +71,8 @@ func (k *kafkaUpstream) startApache(ctx context.Context, dir string) error {
 	if err != nil {
 		return err
 	}
-	k.address, k.kill = broker.Addr(), broker.Kill
+	k.address = broker.Addr()
+	k.kill = broker.Kill
 	uplink, err := k.newUplink() // Start waits until the advertised address is reachable
 	if err != nil {
 		return err
@@ -87,7 +88,8 @@ func (k *kafkaUpstream) startStandin(ctx context.Context, dir string) error {
 	}
 	broker := rig.NewUpstream(filepath.Join(dir, "standin"), "", k.advertised)
 	err := broker.Start()
-	k.address, k.kill = broker.Address(), broker.Kill
+	k.address = broker.Address()
+	k.kill = broker.Kill
 	return err
 }
 

@@ -137,7 +137,8 @@ func (d *demo) await(ctx context.Context, timeoutMsg string, wanted func(*rig.Vi
 func (d *demo) showLeaders(before, after *rig.View) {
 	for n := range int32(partitions) {
 		id := metadata.PartitionID{Stream: metadata.DefaultStream, Partition: n}
-		old, now := before.Partitions[id], after.Partitions[id]
+		old := before.Partitions[id]
+		now := after.Partitions[id]
 		if old.Leader != now.Leader {
 			d.screen.note("  %s   %s → %s   epoch %d, in sync: %s", id, old.Leader, now.Leader, now.LeaderEpoch, strings.Join(now.ISR, ", "))
 		}

@@ -92,7 +92,8 @@ func (s *screen) endLine() {
 	} else {
 		fmt.Fprintf(s.out, "  %s\n", s.liveLine)
 	}
-	s.liveLine, s.printed = "", time.Time{}
+	s.liveLine = ""
+	s.printed = time.Time{}
 }
 
 // table prints the result of the demo.

@@ -21,7 +21,8 @@ func (d *demo) verify(ctx context.Context, p rig.Binaries, records int64) (err e
 	ctx, cancel := context.WithTimeout(ctx, hangTimeout)
 	defer cancel()
 	d.site.Uplink.SetLink(rig.Link{}) // the command runs beside Kafka, which advertises the uplink's address
-	brokers, until := "--brokers="+d.site.Uplink.Address(), "--until="+time.Now().Format(time.RFC3339Nano)
+	brokers := "--brokers=" + d.site.Uplink.Address()
+	until := "--until=" + time.Now().Format(time.RFC3339Nano)
 	var r verify.Result
 	_ = rig.Poll(ctx, func() bool { // a timeout shows in the outcome
 		r, err = p.Verify(ctx, brokers, until)

@@ -17,7 +17,8 @@ import (
 
 // Chips returns the GPIO chips.
 func Chips() (list []Chip, err error) {
-	list, err = []Chip{}, findChips()
+	list = []Chip{}
+	err = findChips()
 	for _, c := range gpioioctl.Chips {
 		list = append(list, Chip{c.Name(), c.Label(), c.LineCount()})
 	}

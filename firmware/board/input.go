@@ -34,7 +34,8 @@ func (in *input) await(wantActive bool, hold time.Duration) (since time.Time) {
 	since = time.Now()
 	lastStable := since // when a wait last ended without an edge
 	for in.ctx.Err() == nil {
-		wait, atLevel := readInterval, in.isActive() == wantActive
+		wait := readInterval
+		atLevel := in.isActive() == wantActive
 		if atLevel {
 			remaining := hold - time.Since(since)
 			if remaining <= 0 {

@@ -133,8 +133,10 @@ const ledsDir = "sys/class/leds"
 
 // openNamedLED takes control of the LED by removing its kernel trigger. release restores the trigger.
 func openNamedLED(dir string) (setLight lightSwitch, release func(), err error) {
-	brightness, trigger := filepath.Join(dir, "brightness"), filepath.Join(dir, "trigger")
-	maxBrightness, oldTrigger := read(dir, "max_brightness"), ledTrigger(dir)
+	brightness := filepath.Join(dir, "brightness")
+	trigger := filepath.Join(dir, "trigger")
+	maxBrightness := read(dir, "max_brightness")
+	oldTrigger := ledTrigger(dir)
 	setLight = func(on bool) error {
 		if on {
 			return os.WriteFile(brightness, []byte(maxBrightness), 0)

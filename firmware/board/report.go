@@ -76,7 +76,10 @@ func readDisk(dir string) hardware.Disk {
 		_, _ = fmt.Sscan(stat[6], &d.BytesWritten)
 	}
 	_, _ = fmt.Sscan(read(device, "life_time"), &d.LifeA, &d.LifeB) // tenths, rounded up: "0x01 0x02"
-	d.Bytes, d.BytesWritten, d.LifeA, d.LifeB = d.Bytes*sectorBytes, d.BytesWritten*sectorBytes, d.LifeA*10, d.LifeB*10
+	d.Bytes = d.Bytes * sectorBytes
+	d.BytesWritten = d.BytesWritten * sectorBytes
+	d.LifeA = d.LifeA * 10
+	d.LifeB = d.LifeB * 10
 	return d
 }
 
@@ -131,7 +134,8 @@ func blockDeviceFor(root, file string) string {
 	for line := range strings.Lines(string(mounts)) {
 		f := strings.Fields(line)
 		if len(f) > 1 && len(f[1]) >= len(innermost) && strings.HasPrefix(file+"/", strings.TrimSuffix(f[1], "/")+"/") {
-			source, innermost = f[0], f[1]
+			source = f[0]
+			innermost = f[1]
 		}
 	}
 	if !strings.HasPrefix(source, "/dev/") {

@@ -34,7 +34,9 @@ type count struct {
 // worth, are not counted.
 func (w *Wear) Count(d *hardware.Disk, r *hardware.Report, journal int64) {
 	if r.BootID != w.Boot {
-		w.Boot, w.SinceBoot, w.Up = r.BootID, 0, 0
+		w.Boot = r.BootID
+		w.SinceBoot = 0
+		w.Up = 0
 	}
 	if d.BytesWritten < w.SinceBoot {
 		w.SinceBoot = 0
@@ -42,7 +44,8 @@ func (w *Wear) Count(d *hardware.Disk, r *hardware.Report, journal int64) {
 	w.Bytes += d.BytesWritten - w.SinceBoot
 	w.Age += r.Uptime - w.Up
 	w.Own += journal
-	w.SinceBoot, w.Up = d.BytesWritten, r.Uptime
+	w.SinceBoot = d.BytesWritten
+	w.Up = r.Uptime
 	if w.Age-w.Days[1].Age >= daySeconds {
 		w.Days = [2]count{w.Days[1], w.count}
 	}

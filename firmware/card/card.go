@@ -79,7 +79,8 @@ func Write(target string, c Content) (hasBooted bool, err error) {
 
 // read returns the contents of every file except the setup script, keyed by name on the partition.
 func (c *Content) read() (files map[string][]byte, err error) {
-	paths, folded := map[string]string{}, map[string]string{}
+	paths := map[string]string{}
+	folded := map[string]string{}
 	for arch, file := range c.Packages {
 		paths[installDir+"/cistern_"+arch+".deb"] = file
 	}
@@ -90,7 +91,8 @@ func (c *Content) read() (files map[string][]byte, err error) {
 		if !isValidName(name) {
 			return nil, fmt.Errorf("%q is not a valid file name on the SD card: use letters, digits, and . _ - + @", name)
 		}
-		folded[strings.ToLower(name)], paths[installDir+"/site/"+name] = name, file
+		folded[strings.ToLower(name)] = name
+		paths[installDir+"/site/"+name] = file
 	}
 	if c.UserData != "" {
 		paths[UserDataFile] = c.UserData

@@ -81,7 +81,8 @@ func (i image) run(input []byte, tool string, args ...string) ([]byte, error) {
 	var stderr strings.Builder
 	c := exec.Command(tool, append([]string{"-i", string(i)}, args...)...)
 	c.Env = append(os.Environ(), "MTOOLS_SKIP_CHECK=1") // skip the geometry check; an image has no geometry
-	c.Stdin, c.Stderr = bytes.NewReader(input), &stderr
+	c.Stdin = bytes.NewReader(input)
+	c.Stderr = &stderr
 	out, err := c.Output()
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w: %s", tool, err, strings.TrimSpace(stderr.String()))

@@ -88,7 +88,8 @@ func (d *draft) form(f *metadata.Form) metadata.Result {
 // beginGeneration advances all epochs, so that no epoch from an earlier cluster generation is reused.
 func (d *draft) beginGeneration(r *metadata.BeginGeneration) metadata.Result {
 	if r.Generation > d.img.Generation {
-		d.img.Generation, d.img.Salt = r.Generation, r.Salt
+		d.img.Generation = r.Generation
+		d.img.Salt = r.Salt
 		d.generationStep = metadata.EpochGap + int32(r.Spread%metadata.EpochSpread)
 		forEachPartition(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) { d.put(id, *p, true) })
 	}

@@ -61,7 +61,8 @@ func (d *decider) spreadZones(pl *placement, moving map[metadata.PartitionID]boo
 			return slices.ContainsFunc(p.Replicas, func(n metadata.NodeID) bool { return pl.zone[n] == m.Zone })
 		})
 		if by := Place(otherZones, id, 1); len(by) > 0 {
-			found, ok = move{id, pl.inSharedZone(p), by[0]}, true
+			found = move{id, pl.inSharedZone(p), by[0]}
+			ok = true
 		}
 	})
 	return found, ok
@@ -125,7 +126,9 @@ func (d *decider) transfer(pl *placement, moving map[metadata.PartitionID]bool, 
 			return
 		}
 		if l := scoreFor(id, to); !ok || l.beats(best) {
-			best, found, ok = l, move{id, from, to.ID}, true
+			best = l
+			found = move{id, from, to.ID}
+			ok = true
 		}
 	})
 	return found, ok

@@ -52,7 +52,8 @@ func (d *draft) putClock(c *metadata.PutClock) metadata.Result {
 	if _, ok := d.img.Members[c.Node]; !ok {
 		return unknownMember(c.Node)
 	}
-	own, other := d.img.ClockOf(c.Boot), d.img.ClockOf(c.Base)
+	own := d.img.ClockOf(c.Boot)
+	other := d.img.ClockOf(c.Base)
 	distance := other.BootAt + c.BootAt - own.BootAt // from other.Base to own.Base
 	switch {
 	case own.Base == "" && c.Base == "":
@@ -92,7 +93,8 @@ func oldestClock(img *metadata.Image) (oldest string) {
 	first := uint64(math.MaxUint64)
 	for boot, c := range img.Clocks {
 		if c.Index < first {
-			oldest, first = boot, c.Index
+			oldest = boot
+			first = c.Index
 		}
 	}
 	return oldest

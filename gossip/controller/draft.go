@@ -29,7 +29,8 @@ func newDraft(img *metadata.Image, index uint64, at int64) *draft {
 // have nil maps.
 func own[K comparable, V any](m *map[K]V, owned *bool) map[K]V {
 	if !*owned {
-		*m, *owned = maps.Clone(*m), true
+		*m = maps.Clone(*m)
+		*owned = true
 	}
 	if *m == nil {
 		*m = map[K]V{}
@@ -64,11 +65,13 @@ func (d *draft) clocks() map[string]metadata.Clock {
 // the state is unchanged. If newLeaderEpoch is set, the leader epoch advances even if the leader stays the
 // same.
 func (d *draft) put(id metadata.PartitionID, next metadata.PartitionState, newLeaderEpoch bool) {
-	old, config := d.old.Partition(id), d.old.Streams[id.Stream].Config
+	old := d.old.Partition(id)
+	config := d.old.Streams[id.Stream].Config
 	next = d.withLeader(completeReassignment(config, next))
 	next.ELR = nextELR(config, old, &next)
 	if len(next.ISR) > 0 {
-		next.LastISR, next.LastLogs = nil, metadata.Logs{}
+		next.LastISR = nil
+		next.LastLogs = metadata.Logs{}
 	}
 	if !newLeaderEpoch && equalState(old, &next) {
 		return
@@ -127,7 +130,8 @@ func membersByID(img *metadata.Image, keep func(m *metadata.Member) bool) []meta
 func equalState(a, b *metadata.PartitionState) bool {
 	x, y := reflect.ValueOf(a).Elem(), reflect.ValueOf(b).Elem()
 	for i := range x.NumField() {
-		f, g := x.Field(i), y.Field(i)
+		f := x.Field(i)
+		g := y.Field(i)
 		none := f.Kind() == reflect.Slice && f.Len() == 0 && g.Len() == 0 // nil equals empty
 		if !none && !slices.Contains(unversionedFields, x.Type().Field(i).Name) && !reflect.DeepEqual(f.Interface(), g.Interface()) {
 			return false

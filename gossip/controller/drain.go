@@ -13,7 +13,8 @@ const MaxCursorBytes = 8 << 10
 // putDrain stores the cursor of a partition. It rejects cursors from previous drainers, which would overwrite
 // the current drainer's.
 func (d *draft) putDrain(x *metadata.PutDrain) metadata.Result {
-	p, old := d.img.Partition(x.Partition), d.img.Drains[x.Partition]
+	p := d.img.Partition(x.Partition)
+	old := d.img.Drains[x.Partition]
 	switch {
 	case p == nil:
 		return unknownPartition(x.Partition)
@@ -31,7 +32,10 @@ func (d *draft) putDrain(x *metadata.PutDrain) metadata.Result {
 		return reject(metadata.ErrInvalidUpdateVersion, "%s: cursor %d arrived after cursor %d", x.Partition, x.Seq, old.Seq)
 	}
 	if _, known := d.img.Drains[x.Partition]; !known || !equal || x.Seq != old.Seq {
-		old.LeaderEpoch, old.Cursor, old.Seq, old.Backlog = x.LeaderEpoch, bytes.Clone(x.Cursor), x.Seq, x.Backlog
+		old.LeaderEpoch = x.LeaderEpoch
+		old.Cursor = bytes.Clone(x.Cursor)
+		old.Seq = x.Seq
+		old.Backlog = x.Backlog
 		d.drains()[x.Partition] = old
 	}
 	return metadata.Result{}
@@ -42,7 +46,8 @@ func (d *draft) putDrains(x *metadata.PutDrains) metadata.Result {
 	if n := len(x.Drains); n == 0 || n > metadata.MaxDrains {
 		return reject(metadata.ErrInvalid, "%d cursors; must be 1 to %d", n, metadata.MaxDrains)
 	}
-	rejected, first := 0, ""
+	rejected := 0
+	first := ""
 	for i := range x.Drains {
 		if r := d.putDrain(&x.Drains[i]); r.Error != "" {
 			if rejected++; rejected == 1 {
@@ -59,7 +64,8 @@ func (d *draft) putDrains(x *metadata.PutDrains) metadata.Result {
 // assignDrain sets the drainer of a partition. The drainer must be in sync and not fenced, which guarantees
 // that it has all acknowledged records.
 func (d *draft) assignDrain(a *metadata.AssignDrain) metadata.Result {
-	p, old := d.img.Partition(a.Partition), d.img.Drains[a.Partition]
+	p := d.img.Partition(a.Partition)
+	old := d.img.Drains[a.Partition]
 	switch {
 	case p == nil:
 		return unknownPartition(a.Partition)
@@ -85,7 +91,8 @@ func (d *draft) setDrainer(id metadata.PartitionID, n metadata.NodeID) {
 	if n = max(n, 0); x.Node == n {
 		return
 	}
-	x.Node, x.Seq = n, 0
+	x.Node = n
+	x.Seq = 0
 	x.Epoch++
 	d.drains()[id] = x
 }

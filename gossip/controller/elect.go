@@ -62,7 +62,8 @@ func (d *draft) electUnclean(e *metadata.Elect, p *metadata.PartitionState) meta
 		return reject(metadata.ErrIneligibleReplica, "%s: %s is fenced or has no replica", e.Partition, d.img.NameOf(n))
 	}
 	next := *p
-	next.ISR, next.Leader = []metadata.NodeID{n}, n
+	next.ISR = []metadata.NodeID{n}
+	next.Leader = n
 	next.Unclean++
 	d.put(e.Partition, next, true)
 	d.disqualify(e.Partition, p.Replicas...) // the new leader's log now defines what is acknowledged

@@ -188,7 +188,8 @@ func checkDrainer(before, after *metadata.Image, id metadata.PartitionID) error 
 }
 
 func checkEpochs(b, a *metadata.PartitionState, newGeneration bool) error {
-	leaderDelta, partitionDelta := a.LeaderEpoch-b.LeaderEpoch, a.PartitionEpoch-b.PartitionEpoch
+	leaderDelta := a.LeaderEpoch - b.LeaderEpoch
+	partitionDelta := a.PartitionEpoch - b.PartitionEpoch
 	step := int32(1)
 	if newGeneration {
 		step = min(max(partitionDelta, metadata.EpochGap), metadata.EpochGap+metadata.EpochSpread-1)

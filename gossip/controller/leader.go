@@ -41,7 +41,8 @@ func completeReassignment(c metadata.StreamConfig, p metadata.PartitionState) me
 	if len(p.Adding)+len(p.Removing) == 0 || len(without(p.Adding, p.ISR...)) > 0 {
 		return p
 	}
-	final, stay := finalReplicas(&p), without(p.ISR, p.Removing...)
+	final := finalReplicas(&p)
+	stay := without(p.ISR, p.Removing...)
 	need := min(MinInsync(c, max(len(final), p.Settled())), len(final))
 	if len(p.Removing) == 0 {
 		need = min(need, len(p.ISR))
@@ -49,6 +50,9 @@ func completeReassignment(c metadata.StreamConfig, p metadata.PartitionState) me
 	if len(stay) == 0 || len(stay) < need {
 		return p
 	}
-	p.Replicas, p.ISR, p.Adding, p.Removing = final, stay, nil, nil
+	p.Replicas = final
+	p.ISR = stay
+	p.Adding = nil
+	p.Removing = nil
 	return p
 }

@@ -48,13 +48,15 @@ func (d *decider) betterLeader(id metadata.PartitionID, p *metadata.PartitionSta
 	if p.Leader == metadata.NoNode {
 		return metadata.NoNode
 	}
-	best, least := metadata.NoNode, d.penalty(id, p, p.Leader)
+	best := metadata.NoNode
+	least := d.penalty(id, p, p.Leader)
 	for _, n := range p.Replicas {
 		if least == 0 {
 			break
 		}
 		if m := d.img.Members[n]; mayLead(d.img, p, n) && d.usable(&m) && d.penalty(id, p, n) < least {
-			best, least = n, d.penalty(id, p, n)
+			best = n
+			least = d.penalty(id, p, n)
 		}
 	}
 	return best

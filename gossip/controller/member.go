@@ -19,7 +19,8 @@ func (d *draft) fence(f *metadata.Fence) metadata.Result {
 	case m.Fenced:
 		return metadata.Result{}
 	}
-	m.Fenced, m.FencedAt = true, d.at
+	m.Fenced = true
+	m.FencedAt = d.at
 	d.members()[m.ID] = m
 	forEachPartition(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		next := *p
@@ -128,7 +129,8 @@ func replaced(pl *placement, id metadata.PartitionID, p metadata.PartitionState,
 	if !slices.Contains(p.Removing, removed) {
 		by = pl.pick(id, without(p.Replicas, removed), 1)
 	}
-	p.ISR, p.Removing = without(p.ISR, removed), without(p.Removing, removed)
+	p.ISR = without(p.ISR, removed)
+	p.Removing = without(p.Removing, removed)
 	// A new replica that is already in sync no longer counts as being added.
 	p.Adding = without(swap(p.Adding, by...), p.ISR...)
 	p.Replicas = swap(p.Replicas, by...)

@@ -11,7 +11,8 @@ import (
 func (d *draft) withPartition(id metadata.PartitionID, r metadata.Result) metadata.Result {
 	if p := d.img.Partition(id); p != nil {
 		c := p.Clone()
-		r.Partition, r.MinInsync = &c, MinInsync(d.img.Streams[id.Stream].Config, p.Settled())
+		r.Partition = &c
+		r.MinInsync = MinInsync(d.img.Streams[id.Stream].Config, p.Settled())
 	}
 	return r
 }

@@ -35,11 +35,18 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 	if !known {
 		m.ID = d.nextID()
 	}
-	m.Name, m.Address, m.Zone, m.Version = r.Name, r.Address, r.Zone, r.Version
-	m.Bridges, m.Streams, m.Kafka = slices.Clone(r.Bridges), slices.Clone(r.Streams), r.Kafka
+	m.Name = r.Name
+	m.Address = r.Address
+	m.Zone = r.Zone
+	m.Version = r.Version
+	m.Bridges = slices.Clone(r.Bridges)
+	m.Streams = slices.Clone(r.Streams)
+	m.Kafka = r.Kafka
 	m.Backlog = r.Backlog
-	m.StoreID, m.StoreIncarnation = r.StoreID, r.StoreIncarnation
-	m.Fenced, m.FencedAt = false, 0
+	m.StoreID = r.StoreID
+	m.StoreIncarnation = r.StoreIncarnation
+	m.Fenced = false
+	m.FencedAt = 0
 	if newIncarnation || old.Fenced {
 		m.Incarnation++ // requests from the fenced incarnation stay invalid
 	}
@@ -50,7 +57,8 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 	if !known || diskReplaced {
 		m.HasLost = false
 	}
-	m.HasLost, m.Unreplicated = m.HasLost || r.Unclean, max(0, r.Unreplicated)
+	m.HasLost = m.HasLost || r.Unclean
+	m.Unreplicated = max(0, r.Unreplicated)
 	m.Orphans = slices.Clone(r.Orphans[max(0, len(r.Orphans)-metadata.MaxOrphans):])
 	d.members()[m.ID] = m
 	if diskReplaced {
@@ -59,13 +67,15 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 
 	hasLostRecords := diskReplaced || newIncarnation && r.Unclean
 	forEachPartition(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) {
-		next, newLeaderEpoch := *p, false
+		next := *p
+		newLeaderEpoch := false
 		switch {
 		case hasLostRecords:
 			next = leaveISR(next, &old, diskReplaced)
 		case newIncarnation && p.Leader == m.ID:
 			// The restart may have lost unsynced records that a follower still has.
-			next.Leader, newLeaderEpoch = nextLeader(d.img, p), true
+			next.Leader = nextLeader(d.img, p)
+			newLeaderEpoch = true
 		}
 		d.put(id, next, newLeaderEpoch)
 		if hasLostRecords || newIncarnation && r.Restored {

@@ -22,9 +22,11 @@ func (d *decider) replicas() {
 		if p.Leader == metadata.NoNode {
 			return // new replicas would have nobody to fetch from
 		}
-		pl, moves := streams, budget-repaired
+		pl := streams
+		moves := budget - repaired
 		if metadata.IsTable(id.Stream) { // a new gateway admits no clients without them, so they don't wait for a backlog
-			pl, moves = tables, metadata.MaxMembers
+			pl = tables
+			moves = metadata.MaxMembers
 		}
 		current := finalReplicas(p)
 		next := d.wantedReplicas(pl, id, p, current, moves)
@@ -45,7 +47,8 @@ func (d *decider) rescue() (proposed bool) {
 	budget := d.policy.MaxMoves
 	forEachPartition(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if p.Leader != metadata.NoNode && len(p.ISR) < MinInsync(d.img.Streams[id.Stream].Config, p.Settled()) {
-			short, budget = append(short, id), budget-d.catchingUpIn(p)
+			short = append(short, id)
+			budget = budget - d.catchingUpIn(p)
 		}
 	})
 	if len(short) == 0 {
@@ -68,7 +71,8 @@ func (d *decider) rescue() (proposed bool) {
 		by = append(by, up.pick(id, slices.Concat(p.Replicas, by), needed-len(by))...) // an evacuated gateway or a slow disk is better than none
 		next := slices.Concat(without(finalReplicas(p), dead[:len(by)]...), by)
 		if len(by) > 0 && d.reassign(id, p, next) {
-			proposed, budget = true, budget-len(by)
+			proposed = true
+			budget = budget - len(by)
 		}
 	}
 	return proposed

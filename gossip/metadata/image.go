@@ -142,8 +142,12 @@ func (p *PartitionState) Settled() int { return len(p.Replicas) - len(p.Adding) 
 // Clone returns a deep copy.
 func (p *PartitionState) Clone() PartitionState {
 	c := *p
-	c.Replicas, c.ISR, c.LastISR = slices.Clone(p.Replicas), slices.Clone(p.ISR), slices.Clone(p.LastISR)
-	c.ELR, c.Adding, c.Removing = slices.Clone(p.ELR), slices.Clone(p.Adding), slices.Clone(p.Removing)
+	c.Replicas = slices.Clone(p.Replicas)
+	c.ISR = slices.Clone(p.ISR)
+	c.LastISR = slices.Clone(p.LastISR)
+	c.ELR = slices.Clone(p.ELR)
+	c.Adding = slices.Clone(p.Adding)
+	c.Removing = slices.Clone(p.Removing)
 	return c
 }
 
@@ -252,8 +256,11 @@ func (img *Image) IsComplete() bool {
 // StreamState.Clone before modifying it.
 func (img *Image) Clone() *Image {
 	c := *img
-	c.Members, c.Streams = maps.Clone(img.Members), maps.Clone(img.Streams)
-	c.Drains, c.Bridges, c.Clocks = maps.Clone(img.Drains), maps.Clone(img.Bridges), maps.Clone(img.Clocks)
+	c.Members = maps.Clone(img.Members)
+	c.Streams = maps.Clone(img.Streams)
+	c.Drains = maps.Clone(img.Drains)
+	c.Bridges = maps.Clone(img.Bridges)
+	c.Clocks = maps.Clone(img.Clocks)
 	return &c
 }
 

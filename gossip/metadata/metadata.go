@@ -165,7 +165,8 @@ func (c StreamConfig) NeedsDeclaration() bool {
 
 // Replacing returns c with those fields of old that have no option, and were set when the stream was created.
 func (c StreamConfig) Replacing(old StreamConfig) StreamConfig {
-	c.FirstTarget, c.FromClient = old.FirstTarget, old.FromClient
+	c.FirstTarget = old.FirstTarget
+	c.FromClient = old.FromClient
 	return c
 }
 

@@ -24,7 +24,9 @@ const groupStep = 1387
 // plant-08, get consecutive ranges. If the topic has as many partitions as the stream, each partition keeps
 // its own number.
 func FirstTarget(site string, partitions int32) int64 {
-	letters, before, last := fnv.New32a(), uint32(0), uint32(0) // before covers all digit groups except the last
+	letters := fnv.New32a()
+	before := uint32(0) // before covers all digit groups except the last
+	last := uint32(0)
 	inGroup := false
 	for _, c := range []byte(site) {
 		isDigit := '0' <= c && c <= '9'
@@ -32,7 +34,8 @@ func FirstTarget(site string, partitions int32) int64 {
 		case !isDigit:
 			letters.Write([]byte{c})
 		case !inGroup:
-			before, last = (before+last)*groupStep, uint32(c-'0')
+			before = (before + last) * groupStep
+			last = uint32(c - '0')
 		default:
 			last = 10*last + uint32(c-'0')
 		}

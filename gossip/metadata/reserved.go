@@ -54,7 +54,9 @@ const (
 // upstreams a topic that nobody has set up would stall the drain.
 func AuditStreamConfig() StreamConfig {
 	c := DefaultStreamConfig(AuditStream)
-	c.SiteOnly, c.RetentionTime, c.RetentionBytes = true, 365*24*time.Hour, 16<<20
+	c.SiteOnly = true
+	c.RetentionTime = 365 * 24 * time.Hour
+	c.RetentionBytes = 16 << 20
 	return c
 }
 

@@ -108,7 +108,11 @@ func decodeImage(b []byte) (*metadata.Image, error) {
 		return nil, fmt.Errorf("snapshot of the metadata: %w", err)
 	}
 	m := metadata.NewImage()
-	m.Index, m.Site, m.NextID, m.Generation, m.Salt = r.Index, r.Site, r.NextID, r.Generation, r.Salt
+	m.Index = r.Index
+	m.Site = r.Site
+	m.NextID = r.NextID
+	m.Generation = r.Generation
+	m.Salt = r.Salt
 	for _, x := range r.Members {
 		m.Members[x.ID] = x
 	}

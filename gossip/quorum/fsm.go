@@ -53,7 +53,8 @@ func (m *stateMachine) Apply(l *raft.Log) any {
 		m.watch.Wake()
 		return metadata.Rejection(metadata.ErrNotAllowed, reason)
 	}
-	next, result := img, metadata.Result{}
+	next := img
+	result := metadata.Result{}
 	if err == nil {
 		next, result, err = applyGuarded(img, l.Index, c)
 	}
@@ -61,7 +62,8 @@ func (m *stateMachine) Apply(l *raft.Log) any {
 		m.log.Error("skipped an invalid change", incident.Panic.Attr(), "index", l.Index, "error", err)
 		skipped := *img
 		skipped.Index = l.Index
-		next, result = &skipped, metadata.Rejection(metadata.ErrInvalid, err.Error())
+		next = &skipped
+		result = metadata.Rejection(metadata.ErrInvalid, err.Error())
 	}
 	result.Index = l.Index
 	m.publish(next)

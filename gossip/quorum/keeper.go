@@ -55,7 +55,9 @@ type Keeper struct {
 
 // Run runs the keeper until ctx is canceled. It always returns nil.
 func (k *Keeper) Run(ctx context.Context) error {
-	k.unregistered, k.unreached, k.uplinks = map[string]time.Time{}, map[string]time.Time{}, uplinks{}
+	k.unregistered = map[string]time.Time{}
+	k.unreached = map[string]time.Time{}
+	k.uplinks = uplinks{}
 	k.Policy = cmp.Or(k.Policy, controller.DefaultPolicy())
 	k.Logger = cmp.Or(k.Logger, k.Quorum.c.Logger)
 	if retry.Await(ctx, k.Quorum.started) != nil {
@@ -210,7 +212,8 @@ func (k *Keeper) liveness(raftLeader string, img *metadata.Image, members []goss
 			continue
 		}
 		l := controller.Liveness{Name: m.Name, Alive: present(g), For: now.Sub(g.Since), Unreachable: g.Meta.Unreachable.List()}
-		l.Disk, l.LeadsQuorum = diskState(g), m.Name == raftLeader
+		l.Disk = diskState(g)
+		l.LeadsQuorum = m.Name == raftLeader
 		if last, ok := k.unreached[m.Name]; ok && l.Alive { // leadership must not follow a flapping link
 			l.For = min(l.For, now.Sub(last))
 		}

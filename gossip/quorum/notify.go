@@ -78,7 +78,8 @@ func (n *notifier) notify(to Server) {
 			return
 		}
 		n.mu.Unlock()
-		trans, id := n.q.trans, raft.ServerID(to.Name)
+		trans := n.q.trans
+		id := raft.ServerID(to.Name)
 		self := trans.EncodePeer(raft.ServerID(n.q.c.Name), trans.LocalAddr())
 		request := raft.AppendEntriesRequest{
 			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.q.c.Name), Addr: self},
@@ -93,7 +94,8 @@ func (n *notifier) notify(to Server) {
 			rejections++
 			continue
 		}
-		sent, rejections = next, 0
+		sent = next
+		rejections = 0
 	}
 }
 

@@ -64,7 +64,8 @@ func Open(c Config) (*Quorum, error) {
 	if err := errors.Join(q.fsm.load(snapshots{s}), q.promise.load(s)); err != nil {
 		return nil, errors.Join(fmt.Errorf("open %s: %w", c.Dir, err), s.close())
 	}
-	q.client, q.notifier = newClient(c.Port, q.book), newNotifier(q)
+	q.client = newClient(c.Port, q.book)
+	q.notifier = newNotifier(q)
 	q.fsm.applied = q.notifier.committed
 	return q, nil
 }
@@ -182,9 +183,13 @@ func (q *Quorum) start() error {
 func raftConfig(c *Config) *raft.Config {
 	r := raft.DefaultConfig()
 	r.LocalID = raft.ServerID(c.Name)
-	r.HeartbeatTimeout, r.ElectionTimeout = c.Profile.Heartbeat, c.Profile.Election
-	r.LeaderLeaseTimeout, r.CommitTimeout = c.Profile.Lease, c.Profile.Commit
-	r.TrailingLogs, r.SnapshotThreshold, r.SnapshotInterval = trailingLogs, snapshotThreshold, 30*time.Second
+	r.HeartbeatTimeout = c.Profile.Heartbeat
+	r.ElectionTimeout = c.Profile.Election
+	r.LeaderLeaseTimeout = c.Profile.Lease
+	r.CommitTimeout = c.Profile.Commit
+	r.TrailingLogs = trailingLogs
+	r.SnapshotThreshold = snapshotThreshold
+	r.SnapshotInterval = 30 * time.Second
 	r.ShutdownOnRemove = false // a removed gateway may be added again
 	r.NoLegacyTelemetry = true
 	r.Logger = newRaftLog(c.Logger)

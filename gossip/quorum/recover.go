@@ -73,7 +73,9 @@ func inspect(s *store) (Report, error) {
 		r.Promised = promises.current.Members
 	}
 	if len(list) > 0 {
-		r.LogIndex, r.Term, r.Servers = list[0].Index, list[0].Term, fromRaftConfiguration(list[0].Configuration)
+		r.LogIndex = list[0].Index
+		r.Term = list[0].Term
+		r.Servers = fromRaftConfiguration(list[0].Configuration)
 	}
 	last, err := s.LastIndex()
 	if err != nil {
@@ -84,7 +86,8 @@ func inspect(s *store) (Report, error) {
 		if err := s.GetLog(i, &l); err != nil {
 			return Report{}, err
 		}
-		r.LogIndex, r.Term = l.Index, l.Term
+		r.LogIndex = l.Index
+		r.Term = l.Term
 		switch l.Type {
 		case raft.LogCommand:
 			m.Apply(&l)

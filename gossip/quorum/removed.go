@@ -83,7 +83,8 @@ func (q *Quorum) hasRemoved(name string) bool {
 // does not know the commit index, so lastCommitted falls back to the first entry of the last term, which
 // every leader commits immediately.
 func (q *Quorum) lastCommitted() entryID {
-	applied, last := q.raft.AppliedIndex(), q.raft.LastIndex()
+	applied := q.raft.AppliedIndex()
+	last := q.raft.LastIndex()
 	termOf := func(index uint64) uint64 {
 		term, _ := q.store.termOf(index) // 0 if unreadable
 		return term

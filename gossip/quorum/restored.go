@@ -56,7 +56,8 @@ type restoreGuard struct {
 
 // load loads the state from the store. It is called before raft starts.
 func (r *restoreGuard) load(s *store) error {
-	r.startedAt, r.spread = time.Now(), rand.Uint64N(termsPerGeneration/2)
+	r.startedAt = time.Now()
+	r.spread = rand.Uint64N(termsPerGeneration / 2)
 	last, err := s.LastIndex()
 	stored, listErr := snapshots{s}.List()
 	term, termErr := s.GetUint64(keyTerm)

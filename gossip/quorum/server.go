@@ -36,7 +36,8 @@ func (q *Quorum) serveConn(ctx context.Context, conn net.Conn) {
 	defer wg.Wait()
 	var write sync.Mutex
 	peer := transport.PeerName(conn)
-	in, slots := bufio.NewReader(conn), make(chan struct{}, maxConnRequests)
+	in := bufio.NewReader(conn)
+	slots := make(chan struct{}, maxConnRequests)
 	for {
 		slots <- struct{}{}
 		var r request

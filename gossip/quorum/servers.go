@@ -17,7 +17,8 @@ const maxVoterLag = 64
 // reconcileServers forms a site if this gateway has none. On the raft leader it makes the next change to the raft
 // configuration. It returns true if it changed nothing.
 func (k *Keeper) reconcileServers(ctx context.Context) (idle bool) {
-	q, members := k.Quorum, k.Members()
+	q := k.Quorum
+	members := k.Members()
 	leader, self := q.Leader()
 	if !q.Bootstrapped() {
 		if leader == "" { // otherwise a site is adding this gateway
@@ -88,7 +89,8 @@ func (q *Quorum) change(ctx context.Context, s step) error {
 }
 
 func (q *Quorum) startChange(s step) raft.Future {
-	id, addr := raft.ServerID(s.server.Name), raft.ServerAddress(joinPeer(s.server.Name, s.server.Address))
+	id := raft.ServerID(s.server.Name)
+	addr := raft.ServerAddress(joinPeer(s.server.Name, s.server.Address))
 	switch s.action {
 	case add, move:
 		if s.server.Voter {
@@ -214,7 +216,8 @@ func (v *view) voterChanges() (list []step) {
 		m, ok := v.member(s.Name)
 		switch {
 		case s.Voter && v.isGone(s.Name):
-			voters, dead = append(voters, s), append(dead, s)
+			voters = append(voters, s)
+			dead = append(dead, s)
 		case s.Voter:
 			voters = append(voters, s)
 		case ok && present(m):
@@ -243,7 +246,8 @@ func (v *view) voterChanges() (list []step) {
 func (v *view) isGone(name string) bool {
 	_, isMember := v.img.Member(name)
 	dead := v.deadFor(name)
-	isOverdue, mayBeRemoved := dead > v.replaceAfter, dead > 0 && !isMember
+	isOverdue := dead > v.replaceAfter
+	mayBeRemoved := dead > 0 && !isMember
 	return name != v.self && (isOverdue || mayBeRemoved)
 }
 

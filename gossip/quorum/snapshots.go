@@ -62,7 +62,8 @@ func (s snapshots) Open(id string) (meta *raft.SnapshotMeta, r io.ReadCloser, er
 		if err != nil {
 			return err
 		}
-		meta, r = record.meta(key), io.NopCloser(bytes.NewReader(record.Data))
+		meta = record.meta(key)
+		r = io.NopCloser(bytes.NewReader(record.Data))
 		return nil
 	})
 	return meta, r, err
@@ -137,12 +138,14 @@ func (s *sink) Close() error {
 		return err
 	}
 	return s.store.update(func(tx *bolt.Tx) error {
-		bucket, key := tx.Bucket(bucketSnapshots), s.key()
+		bucket := tx.Bucket(bucketSnapshots)
+		key := s.key()
 		if err := bucket.Put(key, seal(key, b)); err != nil {
 			return err
 		}
 		var old [][]byte
-		c, kept := bucket.Cursor(), 0
+		c := bucket.Cursor()
+		kept := 0
 		for k, _ := c.Last(); k != nil; k, _ = c.Prev() {
 			if kept++; kept > retainedSnapshots {
 				old = append(old, bytes.Clone(k))

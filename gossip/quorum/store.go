@@ -175,7 +175,8 @@ func (s *store) StoreLogs(logs []*raft.Log) error {
 // DeleteRange implements raft.LogStore.
 func (s *store) DeleteRange(first, last uint64) error {
 	return s.update(func(tx *bolt.Tx) error {
-		b, end := tx.Bucket(bucketLog), logKey(last)
+		b := tx.Bucket(bucketLog)
+		end := logKey(last)
 		var keys [][]byte
 		c := b.Cursor()
 		for k, _ := c.Seek(logKey(first)); k != nil && bytes.Compare(k, end) <= 0; k, _ = c.Next() {

@@ -117,8 +117,10 @@ func (p *Port) Close() {
 	p.mu.Lock()
 	p.closed = true
 	p.ln.Close() // under the lock, or a second Close could return while the socket is still bound
-	listeners, conns := p.listeners, p.conns
-	p.listeners, p.conns = map[string]*listener{}, map[*conn]struct{}{}
+	listeners := p.listeners
+	conns := p.conns
+	p.listeners = map[string]*listener{}
+	p.conns = map[*conn]struct{}{}
 	p.mu.Unlock()
 
 	for _, l := range listeners {

@@ -74,7 +74,8 @@ func (t *clientTable) set(c Connection, open bool) {
 	}
 	b := cmp.Or(t.buckets[index], &versionedBucket{})
 	t.version++
-	t.buckets[index], b.version = b, t.version
+	t.buckets[index] = b
+	b.version = t.version
 	if open {
 		b.connections = append(b.connections, entry...)
 		return
@@ -104,14 +105,16 @@ func (t *clientTable) pageAfter(version uint64) *page {
 		}
 	}
 	slices.SortFunc(changed, func(a, b uint16) int { return cmp.Compare(t.buckets[a].version, t.buckets[b].version) })
-	p, space := &page{After: version, Until: version}, maxPageBytes
+	p := &page{After: version, Until: version}
+	space := maxPageBytes
 	for _, index := range changed {
 		b := t.buckets[index]
 		connections := b.connections[:min(len(b.connections), maxPageBytes-bucketOverhead)] // the limit is a multiple of both encoded sizes
 		if space -= len(connections) + bucketOverhead; space < 0 {
 			break
 		}
-		p.Buckets, p.Until = append(p.Buckets, bucket{index, slices.Clone(connections)}), b.version
+		p.Buckets = append(p.Buckets, bucket{index, slices.Clone(connections)})
+		p.Until = b.version
 	}
 	return p
 }

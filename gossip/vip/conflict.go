@@ -52,7 +52,8 @@ func (l *lease) detectConflict(owner string, process uint64, now time.Time) {
 		}
 	case now.Sub(c.probedAt) >= conflictProbeInterval:
 		// A gateway that fails here cannot hold the address either, and reports the error at that point.
-		c.probedAt, c.listening = now, l.network.check() == nil && l.network.listen() == nil
+		c.probedAt = now
+		c.listening = l.network.check() == nil && l.network.listen() == nil
 	}
 }
 
@@ -74,5 +75,6 @@ func (l *lease) recordSighting(responses []string, now time.Time) {
 	if now.Sub(c.last) > sightingTTL {
 		c.first = now
 	}
-	c.hardware, c.last = slices.Min(others), now
+	c.hardware = slices.Min(others)
+	c.last = now
 }

@@ -72,7 +72,9 @@ func (h *handover) recordOffer(m message, now time.Time) {
 	if now.Sub(series.last) > offerLifetime {
 		series.first = now
 	}
-	series.fitness, series.isTentative, series.last = m.Fitness, m.IsTentative, now
+	series.fitness = m.Fitness
+	series.isTentative = m.IsTentative
+	series.last = now
 	if h.offers == nil {
 		h.offers = map[string]offerSeries{}
 	}
@@ -90,7 +92,8 @@ func (h *handover) successor(now time.Time) (name string) {
 		isSteady := now.Sub(series.last) <= offerLifetime && series.last.Sub(series.first) >= handoverAfter
 		isBetter := series.fitness < best || series.fitness == best && from < name
 		if isSteady && isBetter && !series.isTentative {
-			name, best = from, series.fitness
+			name = from
+			best = series.fitness
 		}
 	}
 	return name
@@ -106,7 +109,8 @@ func (l *lease) handOverIfDue(now time.Time) bool {
 	if successor == "" {
 		return false
 	}
-	h.offers, h.notBefore = nil, now.Add(handoverBackoff)
+	h.offers = nil
+	h.notBefore = now.Add(handoverBackoff)
 	l.relinquishTo(successor, fmt.Sprintf("%s, so %s takes over", h.fault, successor), headStart)
 	return true
 }
@@ -117,6 +121,7 @@ func (l *lease) waitsForFitter(now time.Time) bool {
 	if own, _ := l.site.Fitness(); own < Unfit || l.handover.hasWaited {
 		return false
 	}
-	l.handover.hasWaited, l.handover.requestAfter = true, now.Add(headStart)
+	l.handover.hasWaited = true
+	l.handover.requestAfter = now.Add(headStart)
 	return true
 }

@@ -73,7 +73,8 @@ func (k *kernel) check() error {
 	if err != nil {
 		return err
 	}
-	k.found, k.foundName = i.Index, i.Name
+	k.found = i.Index
+	k.foundName = i.Name
 	if k.held == k.found {
 		return nil
 	}
@@ -201,7 +202,8 @@ func (k *kernel) hold() error {
 			return err
 		}
 		k.forgetNeighbor()
-		k.held, k.renewals = k.found, 0
+		k.held = k.found
+		k.renewals = 0
 	}
 	var err error
 	if k.prefix.Addr().Is6() && k.renewals == 0 {

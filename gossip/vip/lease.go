@@ -132,7 +132,9 @@ func (l *lease) readVoters(now time.Time) {
 	site, voters := l.site.Voters()
 	slices.Sort(voters)
 	if hash := hashVoters(site, voters); hash != l.votersHash {
-		l.voters, l.votersHash, l.quietUntil = voters, hash, now.Add(promiseDuration)
+		l.voters = voters
+		l.votersHash = hash
+		l.quietUntil = now.Add(promiseDuration)
 		l.roundStart = time.Time{} // abandon the round, whose grants came from the previous voters
 	}
 }
@@ -181,7 +183,8 @@ func (l *lease) receive(m message) {
 // handleRequest grants a request unless another gateway may still hold this one's promise. Nonvoters record the
 // promise too, so that they know who the owner is.
 func (l *lease) handleRequest(m message, now time.Time) {
-	same, isRenewal := m.Process == l.promise.Process, m.Address != ""
+	same := m.Process == l.promise.Process
+	isRenewal := m.Address != ""
 	switch {
 	case m.Voters != l.votersHash:
 		return // the sender has a different set of voters
@@ -195,15 +198,18 @@ func (l *lease) handleRequest(m message, now time.Time) {
 	if !same {
 		l.resetConflict()
 	}
-	l.promise, l.promiseExpiry = m, now.Add(promiseDuration)
+	l.promise = m
+	l.promiseExpiry = now.Add(promiseDuration)
 	if isRenewal {
-		l.lastHeldAt, l.failure = now, ""
+		l.lastHeldAt = now
+		l.failure = ""
 	}
 	if slices.Contains(l.voters, l.name) {
 		l.deliver(m.From, message{Kind: grant, From: l.name, Process: m.Process, Round: m.Round})
 	}
 	if isRenewal && m.Process != l.process && m.Address == l.address {
-		l.handover.notBefore, l.handover.hasWaited = time.Time{}, false
+		l.handover.notBefore = time.Time{}
+		l.handover.hasWaited = false
 		l.offerIfFitter(m, now)
 		l.followClients(m)
 		l.detectConflict(m.From, m.Process, now)
@@ -283,12 +289,16 @@ func (l *lease) sendRequest(now time.Time) {
 			return
 		}
 		l.round++
-		l.roundStart, l.granted, to = now, nil, l.allGateways()
+		l.roundStart = now
+		l.granted = nil
+		to = l.allGateways()
 	}
 	m := message{Kind: request, From: l.name, Process: l.process, Round: l.round, Voters: l.votersHash}
 	if l.holds() {
-		m.Address, m.Fitness = l.address, l.handover.fitness
-		m.Conflict, m.Version = l.conflict.otherHost(now), l.clients.currentVersion()
+		m.Address = l.address
+		m.Fitness = l.handover.fitness
+		m.Conflict = l.conflict.otherHost(now)
+		m.Version = l.clients.currentVersion()
 	}
 	l.sendAt = now.Add(resendInterval)
 	for _, name := range to {
@@ -324,7 +334,9 @@ func (l *lease) completeRound() {
 		return // step sends a new request
 	}
 	isNew := !l.holds()
-	l.heldUntil, l.sendAt, l.probedSince = now.Add(lifetime), start.Add(renewInterval), time.Time{}
+	l.heldUntil = now.Add(lifetime)
+	l.sendAt = start.Add(renewInterval)
+	l.probedSince = time.Time{}
 	switch err := l.network.hold(); {
 	case err != nil:
 		l.relinquish(err.Error(), failureBackoff)
@@ -351,7 +363,9 @@ func (l *lease) resetPreviousClients() {
 
 // isFree reports whether the last probe got no response. Otherwise it sends another probe or gives up.
 func (l *lease) isFree() bool {
-	now, responder, err := l.now(), "", error(nil)
+	now := l.now()
+	responder := ""
+	err := error(nil)
 	if l.probedSince.IsZero() {
 		l.resetConflict() // otherwise it would delete the response to this probe
 		l.probedSince = now
@@ -379,13 +393,18 @@ func (l *lease) relinquish(reason string, backoff time.Duration) { l.relinquishT
 // relinquishTo is like relinquish but gives successor a head start, unless successor is "".
 func (l *lease) relinquishTo(successor, reason string, backoff time.Duration) {
 	held := l.holds()
-	l.heldUntil, l.roundStart, l.probedSince, l.failure = time.Time{}, time.Time{}, time.Time{}, reason
+	l.heldUntil = time.Time{}
+	l.roundStart = time.Time{}
+	l.probedSince = time.Time{}
+	l.failure = reason
 	l.sendAt = l.now().Add(backoff)
 	if held {
 		l.resetConflict()
 		defer l.log.Info("this gateway released the virtual IP", "address", l.address, "reason", reason) // deferred because logging may block
 		if err := l.network.drop(); err != nil {
-			l.failure, l.sendAt, l.released = err.Error(), l.now().Add(failureBackoff), l.round // keep the promises, which outlast the address
+			l.failure = err.Error()
+			l.sendAt = l.now().Add(failureBackoff)
+			l.released = l.round // keep the promises, which outlast the address
 		}
 	}
 	if l.released < l.round {

@@ -26,7 +26,8 @@ const (
 func (k *kernel) reset(connections []Connection) {
 	ctx, cancel := context.WithCancel(context.Background())
 	k.cancelResets = cancel
-	address, index := k.prefix.Addr(), k.held
+	address := k.prefix.Addr()
+	index := k.held
 	go func() {
 		defer cancel()
 		var failure error

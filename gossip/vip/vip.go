@@ -69,7 +69,8 @@ func New(c Config) *Manager {
 		c.Transport.Send(to, b)
 	}
 	if c.Prefix.IsValid() {
-		a.lease.address, a.lease.network = c.Prefix.Addr().String(), &kernel{prefix: c.Prefix, log: c.Logger}
+		a.lease.address = c.Prefix.Addr().String()
+		a.lease.network = &kernel{prefix: c.Prefix, log: c.Logger}
 	}
 	return a
 }
@@ -111,9 +112,13 @@ func (a *Manager) publish() {
 	l := &a.lease
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.status, a.ownerExpiry, a.lastHeldAt = Status{Failure: l.failure}, l.promiseExpiry, l.lastHeldAt
+	a.status = Status{Failure: l.failure}
+	a.ownerExpiry = l.promiseExpiry
+	a.lastHeldAt = l.lastHeldAt
 	if l.promise.Address != "" {
-		a.status.Address, a.status.Owner, a.status.Conflict = l.promise.Address, l.promise.From, l.promise.Conflict
+		a.status.Address = l.promise.Address
+		a.status.Owner = l.promise.From
+		a.status.Conflict = l.promise.Conflict
 	}
 }
 

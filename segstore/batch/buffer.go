@@ -48,7 +48,8 @@ func (b *Builder) reserve(size int) {
 		next := getBuffer(need)
 		records := append(next.b, b.records...)
 		b.release()
-		b.pooled, b.records = next, records
+		b.pooled = next
+		b.records = records
 	}
 }
 

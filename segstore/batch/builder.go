@@ -58,7 +58,8 @@ func (b *Builder) Append(r *Record) (full bool, err error) {
 			ErrTooLarge, size, metadata.MaxLargeBatchBytes-HeaderLen)
 	}
 	if b.count == 0 {
-		b.base, b.max = r.Timestamp, r.Timestamp
+		b.base = r.Timestamp
+		b.max = r.Timestamp
 	}
 	timestampDelta := r.Timestamp - b.base
 	body := 1 + varintLen(timestampDelta) + varintLen(int64(b.count)) + payload
@@ -122,5 +123,8 @@ func (b *Builder) putHeader(encoded []byte, attributes int16, p Producer) {
 // Reset removes all records.
 func (b *Builder) Reset() {
 	b.release()
-	b.count, b.base, b.max, b.clockUnset = 0, 0, 0, false
+	b.count = 0
+	b.base = 0
+	b.max = 0
+	b.clockUnset = false
 }

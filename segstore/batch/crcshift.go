@@ -32,7 +32,8 @@ func polyMul(a, b uint32) uint32 {
 	b4 := timesX(b8)
 	b2 := timesX(b4)
 	b1 := timesX(b2)
-	b12, b3 := b8^b4, b2^b1
+	b12 := b8 ^ b4
+	b3 := b2 ^ b1
 	multiple := [16]uint32{
 		0, b1, b2, b3,
 		b4, b4 ^ b1, b4 ^ b2, b4 ^ b3,

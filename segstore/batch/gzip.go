@@ -31,7 +31,10 @@ var (
 
 // SetCodec sets the codec for the batch. level applies only to gzip and ranges from 1 to MaxLevel; 0 is
 // treated as 1.
-func (b *Builder) SetCodec(codec metadata.Codec, level int) { b.codec, b.level = codec, level }
+func (b *Builder) SetCodec(codec metadata.Codec, level int) {
+	b.codec = codec
+	b.level = level
+}
 
 // gzipEncoder is a gzip.Writer that appends its output to out.
 type gzipEncoder struct {
@@ -68,7 +71,8 @@ func appendGzip(dst, src []byte, level int) (_ []byte, err error) {
 	if err == nil {
 		err = e.w.Close()
 	}
-	dst, e.out = e.out, nil
+	dst = e.out
+	e.out = nil
 	return dst, err
 }
 

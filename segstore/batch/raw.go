@@ -47,7 +47,8 @@ func (r Raw) WithValue(buf, value []byte) (Raw, []byte) {
 	buf = appendNullable(appendNullable(buf[:0], key), value)
 	moved := len(buf) - r.countAt
 	r.payload = append(buf, r.payload[r.countAt:]...)
-	r.countAt, r.headersAt = r.countAt+moved, r.headersAt+moved
+	r.countAt = r.countAt + moved
+	r.headersAt = r.headersAt + moved
 	return r, r.payload
 }
 
@@ -69,7 +70,9 @@ type RawReader struct {
 // if the records exceed maxSize, and [ErrMalformed] if there are trailing bytes or the records cannot be
 // decompressed.
 func (r *RawReader) Reset(b []byte, maxSize int) error {
-	r.in, r.remaining, r.last = nil, 0, -1
+	r.in = nil
+	r.remaining = 0
+	r.last = -1
 	if err := r.header.parseWhole(b); err != nil {
 		return err
 	}
@@ -83,7 +86,8 @@ func (r *RawReader) Reset(b []byte, maxSize int) error {
 	if err != nil {
 		return fmt.Errorf("base offset %d: %w", r.header.BaseOffset, err)
 	}
-	r.in, r.remaining = section, r.header.Count
+	r.in = section
+	r.remaining = r.header.Count
 	return nil
 }
 
@@ -150,7 +154,8 @@ func (r *Raw) parse(in *input) {
 
 // Release releases the current batch. It also releases the buffer if it is larger than keep bytes.
 func (r *RawReader) Release(keep int) {
-	r.in, r.remaining = nil, 0
+	r.in = nil
+	r.remaining = 0
 	if cap(r.section) > keep {
 		r.section = nil
 	}
@@ -168,7 +173,8 @@ func (b *Builder) AppendRaw(r *Raw, extra []RecordHeader, maxSize int) bool {
 		payload += headerLen(&extra[i])
 	}
 	if b.count == 0 {
-		b.base, b.max = r.Timestamp, r.Timestamp
+		b.base = r.Timestamp
+		b.max = r.Timestamp
 	}
 	timestampDelta := r.Timestamp - b.base
 	body := 1 + varintLen(timestampDelta) + varintLen(int64(b.count)) + payload
@@ -197,7 +203,8 @@ func (b *Builder) Truncate(n int) {
 	if n >= int(b.count) {
 		return
 	}
-	at, latest := 0, b.base
+	at := 0
+	latest := b.base
 	for range n {
 		body, lengthLen := binary.Varint(b.records[at:])
 		at += lengthLen
@@ -205,5 +212,7 @@ func (b *Builder) Truncate(n int) {
 		latest = max(latest, b.base+timestampDelta)
 		at += int(body)
 	}
-	b.records, b.max, b.count = b.records[:at], latest, int32(n)
+	b.records = b.records[:at]
+	b.max = latest
+	b.count = int32(n)
 }

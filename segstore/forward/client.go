@@ -30,7 +30,8 @@ func (f *Forwarder) Deliver(batches []*replica.Append) {
 			continue
 		}
 		if err := f.CheckAvailable(a.Partition, a.Acks); err != nil {
-			a.BaseOffset, a.Err = -1, fmt.Errorf("%s: %w", a.Partition, err)
+			a.BaseOffset = -1
+			a.Err = fmt.Errorf("%s: %w", a.Partition, err)
 			a.Done(a)
 			continue
 		}
@@ -47,7 +48,9 @@ func (r *route) submitForClient(a *replica.Append, records int) {
 	responded := false // guarded by r.mu
 	respond := func(offset int64, err error) {
 		if !responded {
-			responded, a.BaseOffset, a.Err = true, offset, err
+			responded = true
+			a.BaseOffset = offset
+			a.Err = err
 			a.Done(a)
 		}
 	}

@@ -148,9 +148,11 @@ func (f *Forwarder) Submit(batches []*ingest.Batch) {
 
 // finish completes an ingest batch with the given result.
 func finish(b *ingest.Batch, offset int64, err error) {
-	b.BaseOffset, b.Err = offset, nil
+	b.BaseOffset = offset
+	b.Err = nil
 	if err != nil {
-		b.BaseOffset, b.Err = -1, ingestError(err)
+		b.BaseOffset = -1
+		b.Err = ingestError(err)
 	}
 	b.Done(b)
 }

@@ -145,7 +145,8 @@ func (q *Queue) withdraw(now time.Time, it *Item) (completed bool) {
 		q.complete(it, -1, nil)
 		return true
 	}
-	it.Data, it.Records = rest, records
+	it.Data = rest
+	it.Records = records
 	if it.producer.ID != 0 {
 		_ = it.setProducer(it.producer) // cannot fail, since the batch was just built
 	}
@@ -180,7 +181,9 @@ func (q *Queue) send() {
 			return
 		}
 		a := &Attempt{Item: it}
-		a.Partition, a.Batch, a.Acks = q.partition, it.Data, acks
+		a.Partition = q.partition
+		a.Batch = it.Data
+		a.Acks = acks
 		it.sent = true
 		it.attempts++
 		q.inFlight = append(q.inFlight, a)
@@ -189,7 +192,9 @@ func (q *Queue) send() {
 }
 
 func (q *Queue) complete(it *Item, offset int64, err error) {
-	it.Offset, it.Err, it.Data = offset, err, nil
+	it.Offset = offset
+	it.Err = err
+	it.Data = nil
 	q.effects.Completed = append(q.effects.Completed, it)
 }
 

@@ -55,7 +55,8 @@ func (q *Queue) handleAccepted(a *Attempt, offset int64) {
 func (q *Queue) handleError(now time.Time, a *Attempt, err error) {
 	it := a.Item
 	if !q.paused {
-		q.paused, q.retryAt = true, now
+		q.paused = true
+		q.retryAt = now
 	}
 	it.inDoubt = it.inDoubt || !isNotAccepted(err)
 	headOfWindow := len(q.window) > 0 && q.window[0] == it

@@ -33,7 +33,8 @@ type route struct {
 func (f *Forwarder) addRoute(id metadata.PartitionID) *route {
 	r := &route{f: f, id: id}
 	if s := f.cfg.Image().Partition(id); s != nil {
-		r.leaderEpoch, r.partitionEpoch = s.LeaderEpoch, s.PartitionEpoch
+		r.leaderEpoch = s.LeaderEpoch
+		r.partitionEpoch = s.PartitionEpoch
 	}
 	r.q = NewQueue(id, newProducerID)
 	r.timer = time.AfterFunc(time.Hour, r.wake)
@@ -66,7 +67,8 @@ func (r *route) setMetadata(s *metadata.PartitionState) {
 		return // nothing has changed
 	}
 	hasNewLeader := s.LeaderEpoch != r.leaderEpoch
-	r.leaderEpoch, r.partitionEpoch = s.LeaderEpoch, s.PartitionEpoch
+	r.leaderEpoch = s.LeaderEpoch
+	r.partitionEpoch = s.PartitionEpoch
 	r.apply(r.q.Changed(time.Now(), hasNewLeader))
 }
 
@@ -135,10 +137,12 @@ func (r *route) complete(it *Item) {
 func (r *route) close() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.closed, r.wakeAt = true, time.Time{}
+	r.closed = true
+	r.wakeAt = time.Time{}
 	r.timer.Stop()
 	for _, it := range r.q.pending() {
-		it.Offset, it.Err = -1, ingest.ErrUnavailable
+		it.Offset = -1
+		it.Err = ingest.ErrUnavailable
 		r.complete(it)
 	}
 }

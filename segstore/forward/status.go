@@ -23,7 +23,8 @@ type PartitionStatus struct {
 
 // Status returns the partitions that have a backlog for their leader.
 func (f *Forwarder) Status() Status {
-	s, now := Status{}, time.Now()
+	s := Status{}
+	now := time.Now()
 	for _, r := range f.all() {
 		r.mu.Lock()
 		p := r.q.status(now)

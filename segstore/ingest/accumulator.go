@@ -146,7 +146,8 @@ func (a *Accumulator) checkLarge(id metadata.PartitionID, size int) error {
 
 func (a *Accumulator) partition(id metadata.PartitionID) (*partition, error) {
 	a.mu.RLock()
-	p, stopped := a.partitions[id], a.stopped
+	p := a.partitions[id]
+	stopped := a.stopped
 	a.mu.RUnlock()
 	if stopped {
 		return nil, ErrUnavailable

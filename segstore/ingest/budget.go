@@ -95,10 +95,12 @@ func (b *Budget) window() time.Duration {
 
 // update charges the bytes written since the last update and credits the budget for the elapsed time.
 func (b *Budget) update() {
-	now, written := time.Now(), b.store.Stats().BytesWritten
+	now := time.Now()
+	written := b.store.Stats().BytesWritten
 	b.spent += float64(written-b.written) - now.Sub(b.updated).Seconds()*b.perSecond
 	b.spent = min(max(b.spent, 0), b.capacity+maxExcess.Seconds()*b.perSecond)
-	b.written, b.updated = written, now
+	b.written = written
+	b.updated = now
 	if max(b.spent-b.saved, b.saved-b.spent) > b.capacity/spentSteps {
 		b.saved = b.spent
 		b.store.State().Put(spentKey, strconv.AppendInt(nil, int64(b.spent), 10))

@@ -91,7 +91,8 @@ const (
 
 func newCollector(a *Accumulator) *collector {
 	u := &collector{acc: a, clocks: newClocks(), overdraft: overdraft{}, spaceFreed: make(chan struct{}), wake: make(chan struct{}, 1), sealed: make(chan struct{})}
-	u.inFlight, u.signal = map[*sentBatch]struct{}{}, make(chan struct{}, 1)
+	u.inFlight = map[*sentBatch]struct{}{}
+	u.signal = make(chan struct{}, 1)
 	return u
 }
 
@@ -210,12 +211,16 @@ func (c *collector) begin(p *partition, clock clockMark) error {
 	}
 	var b *pendingBatch
 	if n := len(c.freeBatches); n > 0 {
-		b, c.freeBatches = c.freeBatches[n-1], c.freeBatches[:n-1]
+		b = c.freeBatches[n-1]
+		c.freeBatches = c.freeBatches[:n-1]
 	} else {
 		b = &pendingBatch{builder: new(batch.Builder)}
 	}
 	b.codec = p.config.Codec
-	b.partition, b.acks, b.clock, b.producer = p, p.config.Acks, clock, c.clocks.batchProducer(clock)
+	b.partition = p
+	b.acks = p.config.Acks
+	b.clock = clock
+	b.producer = c.clocks.batchProducer(clock)
 	if clock.unset {
 		b.builder.MarkClockUnset()
 	}
@@ -268,7 +273,9 @@ func (c *collector) release(b *pendingBatch) {
 	b.builder.Reset()
 	clear(b.waiters)
 	c.overdraft.add(-1, b.draws...)
-	b.waiters, b.draws, b.bytes = b.waiters[:0], nil, 0
+	b.waiters = b.waiters[:0]
+	b.draws = nil
+	b.bytes = 0
 	if cap(b.waiters) > maxReusedWaiters {
 		b.waiters = nil
 	}

@@ -67,7 +67,8 @@ func (c *collector) due() (g *group, wait time.Duration, stop bool) {
 func (c *collector) collect() *group {
 	var g *group
 	if n := len(c.freeGroups); n > 0 {
-		g, c.freeGroups = c.freeGroups[n-1], c.freeGroups[:n-1]
+		g = c.freeGroups[n-1]
+		c.freeGroups = c.freeGroups[:n-1]
 	} else {
 		g = &group{}
 	}

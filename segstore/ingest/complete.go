@@ -26,7 +26,8 @@ func (c *collector) complete() {
 		case <-c.signal:
 		case <-after(timer, wait):
 		case <-sealed:
-			sealed, closing = nil, time.After(closeWait)
+			sealed = nil
+			closing = time.After(closeWait)
 		case <-closing:
 			c.failInFlight()
 		}
@@ -41,7 +42,8 @@ func (c *collector) complete() {
 func (c *collector) handleEvents() (wait time.Duration, inFlight int) {
 	c.eventsMu.Lock()
 	all := c.events
-	c.events, c.spare = c.spare[:0], nil
+	c.events = c.spare[:0]
+	c.spare = nil
 	c.eventsMu.Unlock()
 	for _, e := range all {
 		if e.done {
@@ -162,8 +164,11 @@ func (c *collector) recycle(s *sentBatch) {
 	if cap(s.waiters) > maxReusedWaiters {
 		s.waiters = nil
 	}
-	s.partition, s.group, s.withdrawable = nil, nil, nil
-	s.BaseOffset, s.Err = 0, nil
+	s.partition = nil
+	s.group = nil
+	s.withdrawable = nil
+	s.BaseOffset = 0
+	s.Err = nil
 	if len(c.freeSent) < maxFreeBatches {
 		c.freeSent = append(c.freeSent, s)
 	}

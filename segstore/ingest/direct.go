@@ -25,7 +25,8 @@ func (d direct) Submit(batches []*Batch) {
 	batches = slices.Clone(batches) // the caller reuses the slice
 	g.Done = func(g *segstore.Group) {
 		for i, b := range batches {
-			b.BaseOffset, b.Err = g.Entries[i].BaseOffset, storeError(g.Entries[i].Err)
+			b.BaseOffset = g.Entries[i].BaseOffset
+			b.Err = storeError(g.Entries[i].Err)
 			b.Done(b)
 		}
 	}

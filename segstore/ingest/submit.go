@@ -101,7 +101,8 @@ func (c *collector) submit(g *group) {
 	}
 	clear(c.batches)
 	clear(c.building)
-	c.batches, c.building = c.batches[:0], c.building[:0]
+	c.batches = c.batches[:0]
+	c.building = c.building[:0]
 }
 
 // takeBatches creates a Batch for the Journal from each batch in a group, and moves the waiters to it.
@@ -110,11 +111,16 @@ func (c *collector) takeBatches(g *group) {
 	defer c.mu.Unlock()
 	for _, b := range g.batches {
 		s := c.newSent()
-		s.partition, s.bytes = b.partition, b.bytes+batchOverhead
-		s.Partition, s.Acks, s.Records = b.partition.id, b.acks, len(b.waiters)
-		s.Deferred, b.deferredFor = b.deferredFor, 0
+		s.partition = b.partition
+		s.bytes = b.bytes + batchOverhead
+		s.Partition = b.partition.id
+		s.Acks = b.acks
+		s.Records = len(b.waiters)
+		s.Deferred = b.deferredFor
+		b.deferredFor = 0
 		s.waiters, b.waiters = b.waiters, s.waiters
-		s.draws, b.draws = b.draws, nil
+		s.draws = b.draws
+		b.draws = nil
 		s.findWithdrawable(s.waiters)
 		c.hold(s.partition, batchOverhead)
 		c.lastNumber++
@@ -140,7 +146,8 @@ func (c *collector) newSent() *sentBatch {
 func (c *collector) trackGroup(g *group) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	g.submitted, g.pending = time.Now(), 0
+	g.submitted = time.Now()
+	g.pending = 0
 	g.sent = append(g.sent[:0], c.building...)
 	for i, b := range g.batches {
 		c.release(b)

@@ -27,7 +27,8 @@ type withdrawable struct {
 
 // findWithdrawable identifies the records that can be withdrawn.
 func (b *Batch) findWithdrawable(waiters []waiter) {
-	b.withdrawable, b.withdrawn = nil, 0
+	b.withdrawable = nil
+	b.withdrawn = 0
 	for i := range waiters {
 		if w, ok := waiters[i].c.(Withdrawer); ok {
 			b.withdrawable = append(b.withdrawable, withdrawable{Withdrawer: w, index: i})
@@ -40,7 +41,8 @@ func (b *Batch) findWithdrawable(waiters []waiter) {
 func (b *Batch) Withdraw(stalled bool) (rest []byte, records int32, changed bool) {
 	for i := range b.withdrawable {
 		if w := &b.withdrawable[i]; !w.isWithdrawn && w.Withdraws(stalled) {
-			w.isWithdrawn, changed = true, true
+			w.isWithdrawn = true
+			changed = true
 			b.withdrawn++
 		}
 	}

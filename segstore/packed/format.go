@@ -103,7 +103,8 @@ func (h *Header) encode() []byte {
 
 // parseHeader decodes HeaderLen bytes.
 func parseHeader(b []byte) (h Header, err error) {
-	body, crc := b[:HeaderLen-4], binary.BigEndian.Uint32(b[HeaderLen-4:])
+	body := b[:HeaderLen-4]
+	crc := binary.BigEndian.Uint32(b[HeaderLen-4:])
 	if string(b[:len(headerMagic)]) != headerMagic || crc32.Checksum(body, castagnoli) != crc {
 		return h, fmt.Errorf("header: checksum does not match: %w", ErrDamaged)
 	}

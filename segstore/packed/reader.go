@@ -112,7 +112,9 @@ func (h *Header) FindBlocks(r io.ReaderAt) (found []Block, firstErr error) {
 			pos++
 			continue
 		}
-		found, previous, pos = append(found, b), b, b.end()
+		found = append(found, b)
+		previous = b
+		pos = b.end()
 	}
 	return found, firstErr
 }

@@ -71,15 +71,19 @@ func (w *Writer) Add(encoded []byte, age int64, arrival segment.Arrival) error {
 		w.header.First = h.BaseOffset
 	}
 	if len(w.raw) == 0 {
-		w.block, w.firstAge = Block{First: h.BaseOffset, Age: age}, age
+		w.block = Block{First: h.BaseOffset, Age: age}
+		w.firstAge = age
 	}
 	w.raw = append(w.raw, encoded...)
 	if n := len(w.spans); n == 0 || w.spans[n-1].Arrival != arrival {
 		w.spans = append(w.spans, Span{Arrival: arrival})
 	}
 	w.spans[len(w.spans)-1].Next = h.NextOffset()
-	w.block.Next, w.block.Age, w.block.Times = h.NextOffset(), max(w.block.Age, age), w.block.Times.Add(BatchTimes(&h))
-	w.header.Next, w.header.LastEpoch = h.NextOffset(), h.LeaderEpoch
+	w.block.Next = h.NextOffset()
+	w.block.Age = max(w.block.Age, age)
+	w.block.Times = w.block.Times.Add(BatchTimes(&h))
+	w.header.Next = h.NextOffset()
+	w.header.LastEpoch = h.LeaderEpoch
 	w.header.RawBytes += int64(len(encoded))
 	return nil
 }
@@ -105,12 +109,15 @@ func (w *Writer) flush() error {
 	if len(w.raw) == 0 {
 		return nil
 	}
-	h, b := &w.header, &w.block
+	h := &w.header
+	b := &w.block
 	w.encoded = append(w.encoded[:0], make([]byte, blockHeaderLen)...)
 	w.encoded = appendSpans(w.encoded, b.First, w.spans)
 	w.encoded = w.codec.compress(w.encoded, w.raw)
 	data := w.encoded[blockHeaderLen:]
-	b.Pos, b.Len, b.RawLen = h.IndexPos, uint32(len(data)), uint32(len(w.raw))
+	b.Pos = h.IndexPos
+	b.Len = uint32(len(data))
+	b.RawLen = uint32(len(w.raw))
 	entry := appendFixed(nil, b)
 	binary.BigEndian.AppendUint32(append(append(w.encoded[:0], blockMagic...), entry...), h.checksum(entry, data))
 	if _, err := w.w.WriteAt(w.encoded, int64(b.Pos)); err != nil {
@@ -119,10 +126,14 @@ func (w *Writer) flush() error {
 	if h.Blocks == 0 {
 		h.OldestAge = b.Age
 	}
-	h.OldestAge, h.NewestAge, h.Times = min(h.OldestAge, b.Age), max(h.NewestAge, b.Age), h.Times.Add(b.Times)
-	h.IndexPos, h.Blocks = uint32(b.end()), h.Blocks+1
+	h.OldestAge = min(h.OldestAge, b.Age)
+	h.NewestAge = max(h.NewestAge, b.Age)
+	h.Times = h.Times.Add(b.Times)
+	h.IndexPos = uint32(b.end())
+	h.Blocks = h.Blocks + 1
 	w.index = append(w.index, entry...)
-	w.raw, w.spans = w.raw[:0], w.spans[:0]
+	w.raw = w.raw[:0]
+	w.spans = w.spans[:0]
 	return nil
 }
 

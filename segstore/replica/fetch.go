@@ -33,7 +33,8 @@ func (p *changeWatcher) watch(l *localReplica) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.watched != nil {
-		p.watched[l], l.watchers[p] = struct{}{}, struct{}{}
+		p.watched[l] = struct{}{}
+		l.watchers[p] = struct{}{}
 	}
 }
 
@@ -127,7 +128,8 @@ func (l *localReplica) fetch(r *FetchRequest, fp *FetchPartition, maxSize int) (
 	response.Released = l.log.Released()
 	changed = response.Err == nil && (l.p.HasNewHighWatermark(r.Node) || l.releasedSent[r.Node] != response.Released)
 	if read && maxSize <= 0 { // a response without records would tell the follower that it has caught up
-		read, changed = false, false
+		read = false
+		changed = false
 	}
 	if read {
 		l.p.SetReadState(r.Node, ReadInProgress)
@@ -152,7 +154,8 @@ func (l *localReplica) fetch(r *FetchRequest, fp *FetchPartition, maxSize int) (
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.p.LeaderEpoch() != response.LeaderEpoch { // another leader's records may have replaced these during the read
-		response.Records, response.Err = nil, ErrFencedLeaderEpoch
+		response.Records = nil
+		response.Err = ErrFencedLeaderEpoch
 		return response, false
 	}
 	if read {

@@ -144,7 +144,8 @@ func (f *fetcher) request() *FetchRequest {
 			delete(f.positions, l.id)
 			continue
 		}
-		p.Released, p.HasSubscribers = l.log.Released(), f.m.currentReaders().HasWatchers(l.id) || metadata.IsTable(l.id.Stream)
+		p.Released = l.log.Released()
+		p.HasSubscribers = f.m.currentReaders().HasWatchers(l.id) || metadata.IsTable(l.id.Stream)
 		f.positions[l.id] = p
 		if rejected := f.rejected[l.id]; rejected != nil && rejected.until > f.m.now() {
 			r.MaxWait = min(r.MaxWait, rejected.until-f.m.now())

@@ -36,7 +36,8 @@ type FetchSessionHandler struct {
 // Begin returns the session and the MaxWait to use for the next request.
 func (f *FetchSessionHandler) Begin(now time.Duration) (s FetchSession, maxWait time.Duration) {
 	if f.next.ID == 0 || f.deadline-now < watermarkDelay {
-		f.next, f.deadline = FetchSession{}, now+MaxFetchWait
+		f.next = FetchSession{}
+		f.deadline = now + MaxFetchWait
 	}
 	return f.next, f.deadline - now
 }

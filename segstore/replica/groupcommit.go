@@ -142,12 +142,17 @@ func (gc *groupCommitter) take(now time.Time) *leaderGroup {
 		if gc.delayedAt > 0 {
 			gc.delay.Waited(len(gc.queued) - gc.delayedAt)
 		}
-		gc.started, gc.groups, gc.inFlight = now, len(gc.queued), len(g.appends)
+		gc.started = now
+		gc.groups = len(gc.queued)
+		gc.inFlight = len(g.appends)
 		for _, a := range g.appends {
 			a.committer = gc
 		}
 	}
 	clear(gc.queued)
-	gc.queued, gc.bytes, gc.urgent, gc.delayedAt = gc.queued[:0], 0, false, 0
+	gc.queued = gc.queued[:0]
+	gc.bytes = 0
+	gc.urgent = false
+	gc.delayedAt = 0
 	return g
 }

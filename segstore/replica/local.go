@@ -97,7 +97,9 @@ func (l *localReplica) registered(incarnation uint64) {
 func (l *localReplica) apply(state *metadata.PartitionState, image *metadata.Image, minInsync int) (changed bool) {
 	l.mu.Lock()
 	l.unquiesce()
-	role, leader, epoch := l.p.Role(), l.p.Leader(), l.p.LeaderEpoch()
+	role := l.p.Role()
+	leader := l.p.Leader()
+	epoch := l.p.LeaderEpoch()
 	l.members = image.Members
 	l.removed = state == nil && (l.removed || l.p.HasReplica())
 	e := l.p.ApplyImage(l.m.now(), state, image.Incarnation, minInsync)
@@ -263,7 +265,8 @@ func (l *localReplica) applyAndUnlock(e Effects) {
 		for n < len(l.pending) && l.pending[n].end <= e.HighWatermark {
 			n++
 		}
-		done, l.pending = l.pending[:n:n], l.pending[n:]
+		done = l.pending[:n:n]
+		l.pending = l.pending[n:]
 		l.unsaved = true
 		l.wake()
 	}
@@ -275,9 +278,13 @@ func (l *localReplica) applyAndUnlock(e Effects) {
 	var reason error
 	switch {
 	case e.Resigned || e.Broken != "":
-		failed, l.pending, reason = l.pending, nil, ErrNotLeader
+		failed = l.pending
+		l.pending = nil
+		reason = ErrNotLeader
 	case l.p.isUnderMinISR():
-		failed, l.pending, reason = l.pending, nil, ErrNotEnoughReplicasAfterAppend
+		failed = l.pending
+		l.pending = nil
+		reason = ErrNotEnoughReplicasAfterAppend
 	}
 	if len(l.pending) == 0 {
 		l.pending = nil
@@ -327,7 +334,8 @@ func (l *localReplica) save() {
 	if l.closed {
 		return
 	}
-	l.saved, l.unsaved = l.m.now(), false
+	l.saved = l.m.now()
+	l.unsaved = false
 	checkpoint{HighWatermark: l.p.HighWatermark(), producers: l.p.Producers().Encode()}.put(l.m.cfg.Store.State(), l.id)
 }
 

@@ -110,7 +110,8 @@ func NewManager(cfg Config) *Manager {
 		self: metadata.NoNode, image: metadata.NewImage(),
 		checked: map[string]uint64{}, locals: map[metadata.PartitionID]*localReplica{}, fetchers: map[metadata.NodeID]*fetcher{},
 	}
-	m.fetches.byNode, m.reads.byNode = map[metadata.NodeID]*session[FetchPartition]{}, map[metadata.NodeID]*session[ReadPartition]{}
+	m.fetches.byNode = map[metadata.NodeID]*session[FetchPartition]{}
+	m.reads.byNode = map[metadata.NodeID]*session[ReadPartition]{}
 	m.committers = map[string]laneCommitter{}
 	if cfg.Standalone {
 		m.cfg.MinInsync = func(metadata.StreamConfig, int) int { return 1 }
@@ -198,7 +199,8 @@ func (m *Manager) all() []*localReplica {
 // from [Manager.Apply].
 func (m *Manager) Registered(self metadata.NodeID, incarnation uint64) error {
 	m.mu.Lock()
-	m.self, m.incarnation = self, incarnation
+	m.self = self
+	m.incarnation = incarnation
 	image := m.image
 	m.mu.Unlock()
 	for _, l := range m.all() {
@@ -379,7 +381,8 @@ func (m *Manager) Image() *metadata.Image {
 // gateway does not know the partition or has not registered yet.
 func (m *Manager) OtherReplicas(p metadata.PartitionID) (nodes []metadata.NodeID, known bool) {
 	m.mu.RLock()
-	image, self := m.image, m.self
+	image := m.image
+	self := m.self
 	m.mu.RUnlock()
 	state := image.Partition(p)
 	if state == nil || self == metadata.NoNode {

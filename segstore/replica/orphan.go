@@ -42,7 +42,8 @@ func (r *orphanBudget) reserve(size int64, now time.Duration, usage func() segst
 	defer r.mu.Unlock()
 	if now >= r.validUntil || size > r.bytes { // records usually take up less space on disk than their size
 		u := usage()
-		r.bytes, r.validUntil = int64(maxAdoptedFill*float64(u.CapacityBytes))-u.BacklogBytes, now+maxUsageAge
+		r.bytes = int64(maxAdoptedFill*float64(u.CapacityBytes)) - u.BacklogBytes
+		r.validUntil = now + maxUsageAge
 	}
 	if r.bytes <= 0 {
 		return false
@@ -230,7 +231,8 @@ func (m *Manager) orphan(stream string, partitions []int32) error {
 // the drain reports the records above it as possible duplicates. That election may have revived the uncommitted tail of
 // a previous leader, whose batches were retried into this log. d is nil if no leader has compared the two logs.
 func (m *Manager) markRetries(id metadata.PartitionID, d *Divergence) {
-	log, state := m.cfg.Store.Log(id), m.Image().Partition(id)
+	log := m.cfg.Store.Log(id)
+	state := m.Image().Partition(id)
 	c, err := loadCheckpoint(m.cfg.Store.State(), id)
 	if err != nil || state == nil || !PredatesUncleanElection(log, state) {
 		return // any other log relies on its high watermark to prevent a truncation; see checkTruncation

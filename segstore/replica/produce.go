@@ -17,7 +17,8 @@ func (m *Manager) Deliver(batches []*Append) {
 	ledHere := make([]*Append, 0, 8)
 	var remote map[metadata.NodeID][]*Append
 	m.mu.RLock()
-	image, self := m.image, m.self
+	image := m.image
+	self := m.self
 	m.mu.RUnlock()
 	for _, a := range batches {
 		switch p := image.Partition(a.Partition); {
@@ -52,7 +53,8 @@ func (m *Manager) Produce(batches []*Append) {
 		}
 		i := slices.IndexFunc(groups, func(g *leaderGroup) bool { return g.committer == l.committer })
 		if i < 0 {
-			i, groups = len(groups), append(groups, newLeaderGroup(l.committer))
+			i = len(groups)
+			groups = append(groups, newLeaderGroup(l.committer))
 		}
 		groups[i].add(l, a)
 	}
@@ -76,7 +78,9 @@ type leaderGroup struct {
 
 func newLeaderGroup(committer laneCommitter) *leaderGroup {
 	g := &leaderGroup{committer: committer}
-	g.group.Entries, g.locals, g.appends = g.entry[:0], g.local[:0], g.append[:0]
+	g.group.Entries = g.entry[:0]
+	g.locals = g.local[:0]
+	g.appends = g.append[:0]
 	return g
 }
 
@@ -98,7 +102,8 @@ func (g *leaderGroup) add(l *localReplica, a *Append) {
 func (g *leaderGroup) merge(more *leaderGroup) {
 	g.group.Delay = min(g.group.Delay, more.group.Delay)
 	g.group.Entries = append(g.group.Entries, more.group.Entries...)
-	g.locals, g.appends = append(g.locals, more.locals...), append(g.appends, more.appends...)
+	g.locals = append(g.locals, more.locals...)
+	g.appends = append(g.appends, more.appends...)
 }
 
 // done is called when the group is on the local disk. It advances the high watermark first, so that a batch
@@ -117,7 +122,9 @@ func (g *leaderGroup) done(*segstore.Group) {
 // respond sets the result of an append and calls Done.
 func (a *Append) respond(base int64, err error) {
 	committer := a.committer
-	a.BaseOffset, a.Err, a.committer = base, err, nil
+	a.BaseOffset = base
+	a.Err = err
+	a.committer = nil
 	a.Done(a)
 	if committer != nil {
 		committer.batchDone()

@@ -161,7 +161,8 @@ func (ps *Producers) Observe(h *batch.Header, base int64) {
 	}
 	if p.n == ProducerWindow {
 		copy(p.window[:], p.window[1:])
-		p.n, p.hasOlder = p.n-1, true
+		p.n = p.n - 1
+		p.hasOlder = true
 	}
 	p.window[p.n] = batchInfo{records: h.LastOffsetDelta + 1, last: lastSequence(h), end: end}
 	p.n++
@@ -233,7 +234,8 @@ func (ps *Producers) byRank(clients bool) []int64 {
 	if !clients {
 		return ids
 	}
-	rank, perUser := make(map[int64]int, len(ids)), map[int64]int{}
+	rank := make(map[int64]int, len(ids))
+	perUser := map[int64]int{}
 	for _, id := range ids {
 		rank[id] = perUser[id>>clientUserShift] / producersPerRank
 		perUser[id>>clientUserShift]++

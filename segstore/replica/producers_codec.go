@@ -39,7 +39,8 @@ var errProducers = errors.New("producers: malformed table")
 func (ps *Producers) Encode() []byte {
 	b := binary.AppendUvarint([]byte{producersVersion}, uint64(ps.end))
 	b = binary.AppendUvarint(b, uint64(ps.epoch+1))
-	ids, space := alternate(ps.byRank(false), ps.byRank(true)), MaxProducersBytes-len(b)
+	ids := alternate(ps.byRank(false), ps.byRank(true))
+	space := MaxProducersBytes - len(b)
 	var entries [][]byte
 	for i, id := range ids {
 		batches := 1
@@ -50,7 +51,8 @@ func (ps *Producers) Encode() []byte {
 		if len(entry) > space {
 			break
 		}
-		entries, space = append(entries, entry), space-len(entry)
+		entries = append(entries, entry)
+		space = space - len(entry)
 	}
 	for i, entry := range entries {
 		if full := ps.byID[ids[i]].encode(ids[i], ps.end, ProducerWindow); len(full)-len(entry) <= space {
@@ -63,7 +65,8 @@ func (ps *Producers) Encode() []byte {
 
 // alternate interleaves a and b, and then appends the remainder of the longer slice.
 func alternate(a, b []int64) []int64 {
-	all, n := make([]int64, 0, len(a)+len(b)), min(len(a), len(b))
+	all := make([]int64, 0, len(a)+len(b))
+	n := min(len(a), len(b))
 	for i := range n {
 		all = append(all, a[i], b[i])
 	}
@@ -85,7 +88,8 @@ func (p *producer) encode(id, end int64, batches int) []byte {
 		b = binary.AppendUvarint(b, uint64(end-s.end))
 		b = binary.AppendUvarint(b, uint64((int64(next)-int64(s.last))&sequenceMask))
 		b = binary.AppendUvarint(b, uint64(s.records))
-		end, next = s.end, s.last
+		end = s.end
+		next = s.last
 	}
 	return b
 }
@@ -119,7 +123,8 @@ type decoder struct {
 func (d *decoder) offset(limit int64) int64 {
 	v, n := binary.Uvarint(d.b)
 	if n <= 0 || v > uint64(limit) {
-		d.err, d.b = errProducers, nil
+		d.err = errProducers
+		d.b = nil
 		return 0
 	}
 	d.b = d.b[n:]
@@ -128,10 +133,12 @@ func (d *decoder) offset(limit int64) int64 {
 
 func (d *decoder) producer(end int64) (int64, *producer) {
 	if len(d.b) < 9 {
-		d.err, d.b = errProducers, nil
+		d.err = errProducers
+		d.b = nil
 		return 0, nil
 	}
-	id, head := int64(binary.BigEndian.Uint64(d.b)), d.b[8]
+	id := int64(binary.BigEndian.Uint64(d.b))
+	head := d.b[8]
 	d.b = d.b[9:]
 	p := &producer{n: int(head & 0x7f), hasOlder: head&0x80 != 0}
 	if p.n > ProducerWindow {

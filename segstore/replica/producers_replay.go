@@ -161,7 +161,8 @@ func (l *localReplica) eachBatch(at int64, end func() int64, fn func(*batch.Head
 				return fmt.Errorf("read producers of %s: %w", l.id, err)
 			}
 			fn(&h)
-			at, rest = h.NextOffset(), rest[h.Size():]
+			at = h.NextOffset()
+			rest = rest[h.Size():]
 		}
 		if len(buf) == 0 {
 			break

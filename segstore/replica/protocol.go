@@ -230,7 +230,8 @@ func (p *Partition) Registered(incarnation uint64) { p.incarnation = incarnation
 func (p *Partition) ApplyImage(now time.Duration, state *metadata.PartitionState, incarnation func(metadata.NodeID) uint64, minInsync int) Effects {
 	p.rememberEnds()
 	if state == nil {
-		p.hasState, p.state = false, metadata.PartitionState{}
+		p.hasState = false
+		p.state = metadata.PartitionState{}
 		return p.updateRole(now)
 	}
 	if !p.hasState || state.PartitionEpoch >= p.state.PartitionEpoch {
@@ -266,17 +267,22 @@ func (p *Partition) updateState(state *metadata.PartitionState) {
 	case p.hasState && state.PartitionEpoch == p.state.PartitionEpoch:
 		return
 	}
-	p.hasState, p.state, p.electAfter = true, state.Clone(), 0
+	p.hasState = true
+	p.state = state.Clone()
+	p.electAfter = 0
 	p.clearAlter()
 }
 
 // updateRole switches to the role that the partition's state assigns to this gateway.
 func (p *Partition) updateRole(now time.Duration) Effects {
 	var fx Effects
-	role, epoch := p.nextRole(), p.state.LeaderEpoch
-	prevRole, prevEpoch := p.role, p.epoch
+	role := p.nextRole()
+	epoch := p.state.LeaderEpoch
+	prevRole := p.role
+	prevEpoch := p.epoch
 	fx.Resigned = prevRole == RoleLeader && role != RoleLeader
-	p.role, p.epoch = role, epoch
+	p.role = role
+	p.epoch = epoch
 	switch {
 	case role == RoleLeader && (prevRole != RoleLeader || epoch != prevEpoch):
 		p.becomeLeader(now)
@@ -424,7 +430,8 @@ func (p *Partition) isQuiescent(now time.Duration) bool {
 		return p.state.Leader != p.opt.Self
 	}
 	for n, f := range p.followers {
-		behind, mayJoin := f.end < p.log.UnsyncedOffset(), now-f.lastFetch <= p.opt.MaxReplicaLag
+		behind := f.end < p.log.UnsyncedOffset()
+		mayJoin := now-f.lastFetch <= p.opt.MaxReplicaLag
 		inSync := p.state.InISR(n)
 		if mayLeave := inSync && behind; mayLeave {
 			return false
@@ -535,7 +542,8 @@ func (p *Partition) Fetch(now time.Duration, node metadata.NodeID, incarnation u
 		// An unreachable follower would be elected only to lose leadership again. Instead, let it drop out of
 		// the ISR as if it had stopped fetching.
 		if p.opt.Unreachable == nil || !p.opt.Unreachable(node) {
-			f.lastCaughtUp, fx.Elect = now, p.requestElection(now, node)
+			f.lastCaughtUp = now
+			fx.Elect = p.requestElection(now, node)
 		}
 		return resp, false, p.computeEffects(now, fx)
 	}
@@ -616,7 +624,9 @@ func (p *Partition) recordFetch(now time.Duration, f *followerProgress, end int6
 	}
 	// Requests can be delayed or duplicated, but within one incarnation and epoch a follower's end offset
 	// never decreases.
-	f.end, f.lastFetch, f.lastFetchEnd = max(f.end, end), now, leaderEnd
+	f.end = max(f.end, end)
+	f.lastFetch = now
+	f.lastFetchEnd = leaderEnd
 }
 
 // refreshCaughtUp marks every follower that has nothing left to fetch as caught up at the given time.
@@ -661,7 +671,8 @@ func (p *Partition) updateHighWatermark(fx Effects) Effects {
 		fx.Resigned = fx.Resigned || p.role == RoleLeader
 		p.role = RoleIdle
 	}
-	fx.HighWatermark, fx.Broken = p.hw, p.broken
+	fx.HighWatermark = p.hw
+	fx.Broken = p.broken
 	fx.HighWatermarkMoved = fx.HighWatermarkMoved || p.hw != before
 	return fx
 }
@@ -733,7 +744,10 @@ func (p *Partition) assertReplicated() {
 // ResetHighWatermark moves the high watermark back to the log's start offset. It is called when an unclean
 // election has replaced the records that the stored high watermark referred to, so that it is unknown which
 // of the new records are committed. Normal replication then raises it again.
-func (p *Partition) ResetHighWatermark() { p.hw, p.knownEnds = p.log.StartOffset(), nil }
+func (p *Partition) ResetHighWatermark() {
+	p.hw = p.log.StartOffset()
+	p.knownEnds = nil
+}
 
 // ---- Leader: ISR changes ----
 //
@@ -781,7 +795,8 @@ func (p *Partition) nextAlter(now time.Duration) *metadata.AlterPartition {
 			}
 		}
 	}
-	a.inFlight, a.sent = true, now
+	a.inFlight = true
+	a.sent = now
 	return a.request
 }
 
@@ -898,7 +913,8 @@ func (p *Partition) Altered(now time.Duration, req *metadata.AlterPartition, res
 		if s.LeaderEpoch > p.state.LeaderEpoch {
 			// The response carries no incarnations, so it does not say whether this process is the leader in
 			// the new epoch. Wait for the next metadata image, which does.
-			p.resignedEpoch, p.electAfter = max(p.resignedEpoch, p.state.LeaderEpoch), now+electRetry
+			p.resignedEpoch = max(p.resignedEpoch, p.state.LeaderEpoch)
+			p.electAfter = now + electRetry
 		} else {
 			// min_insync may have been raised since the last image. The controller relies on the leader
 			// enforcing it when it tracks eligible leader replicas (KIP-966).
@@ -975,8 +991,10 @@ func (p *Partition) Fetched(now time.Duration, request FetchPartition, resp *Fet
 	case resp.Diverging != nil:
 		p.truncateDiverging(&s, resp)
 	default:
-		s.LogsMatch, s.Released = true, resp.Released
-		p.leaderHW, p.caughtUp = max(p.leaderHW, resp.HighWatermark), p.caughtUp || len(resp.Records) == 0
+		s.LogsMatch = true
+		s.Released = resp.Released
+		p.leaderHW = max(p.leaderHW, resp.HighWatermark)
+		p.caughtUp = p.caughtUp || len(resp.Records) == 0
 		p.acceptRecords(&s, resp)
 	}
 	s.Effects = p.computeEffects(now, s.Effects)
@@ -1058,7 +1076,8 @@ func (p *Partition) truncateDiverging(s *FollowerStep, resp *FetchedPartition) {
 // setTruncation makes s a truncation, unless that could remove acknowledged records.
 func (p *Partition) setTruncation(s *FollowerStep, to int64) {
 	if s.Err = p.checkTruncation(to); s.Err == nil {
-		s.Truncate, s.Offset = true, to
+		s.Truncate = true
+		s.Offset = to
 	}
 }
 
@@ -1066,7 +1085,8 @@ func (p *Partition) setTruncation(s *FollowerStep, to int64) {
 // the leader never had. The start offset and the high watermark move there together (KAFKA-9491).
 func (p *Partition) setReset(s *FollowerStep, at int64) {
 	if s.Err = p.checkTruncation(at); s.Err == nil {
-		s.Reset, s.Offset = true, at
+		s.Reset = true
+		s.Offset = at
 	}
 }
 
@@ -1112,7 +1132,9 @@ func (p *Partition) AdmitTruncation(s *FollowerStep) error {
 }
 
 func (p *Partition) beginTruncation(s *FollowerStep) {
-	p.truncating, p.truncateTo, p.unsettled = true, s.Offset, s
+	p.truncating = true
+	p.truncateTo = s.Offset
+	p.unsettled = s
 }
 
 // settleTruncation updates the state that depends on the log, once the journal has either applied a truncation
@@ -1133,7 +1155,9 @@ func (p *Partition) settleTruncation(end int64) {
 	}
 	p.rollback(end)
 	if p.role == RoleLeader { // becomeLeader may have seen the log before the truncation
-		p.epochStart, p.prevEpoch, p.admittedBefore = end, p.log.LastEpoch(), end
+		p.epochStart = end
+		p.prevEpoch = p.log.LastEpoch()
+		p.admittedBefore = end
 	}
 }
 
@@ -1243,8 +1267,10 @@ func (p *Partition) Resign(now time.Duration) Effects {
 	fx := Effects{HighWatermark: p.hw, Broken: p.broken}
 	if p.role == RoleLeader {
 		p.resignedEpoch = p.epoch
-		p.role, p.leaderState = RoleIdle, leaderState{}
-		fx.Resigned, fx.Elect = true, p.requestElection(now, metadata.NoNode)
+		p.role = RoleIdle
+		p.leaderState = leaderState{}
+		fx.Resigned = true
+		fx.Elect = p.requestElection(now, metadata.NoNode)
 	}
 	return fx
 }

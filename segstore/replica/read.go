@@ -81,7 +81,8 @@ func (m *Manager) readPartition(f *ReadPartition, remaining int) (result ReadRes
 		result.Err = ErrUnknownPartition
 		return result, true
 	}
-	result.LogStart, result.HighWatermark = l.log.StartOffset(), l.log.HighWatermark()
+	result.LogStart = l.log.StartOffset()
+	result.HighWatermark = l.log.HighWatermark()
 	if f.HighWatermark < 0 {
 		result.End.Offset = l.log.EndOffset()
 	}

@@ -58,7 +58,8 @@ func (l *localReplica) startRepair() {
 	l.mu.Lock()
 	start := l.mustRepair
 	if start {
-		l.mustRepair, l.repairUntil = false, l.m.now()+maxRepairWait
+		l.mustRepair = false
+		l.repairUntil = l.m.now() + maxRepairWait
 	}
 	l.mu.Unlock()
 	if start {
@@ -141,7 +142,8 @@ func (l *localReplica) rejectRead(fp *FetchPartition, response *FetchedPartition
 		return
 	}
 	if next := c.LastOffset + 1; l.mayReset(fp, response, next) {
-		response.Err, response.LogStart = ErrOffsetOutOfRange, next
+		response.Err = ErrOffsetOutOfRange
+		response.LogStart = next
 		l.mu.Lock()
 		response.Producers = l.p.producers.below(next).Encode() // so that it recognizes retries if it ever leads
 		l.mu.Unlock()
@@ -181,7 +183,8 @@ func (l *localReplica) recordStarved(c *segstore.CorruptError) {
 	current := StarvedRange{First: c.FirstOffset, Last: c.LastOffset}
 	l.mu.Lock()
 	newRange := l.starvedAt == 0 || l.starved.First != current.First
-	l.starved, l.starvedAt = current, l.m.now()
+	l.starved = current
+	l.starvedAt = l.m.now()
 	l.mu.Unlock()
 	if newRange {
 		l.m.log.Error("a follower needs records that the local disk lost and no other replica has; it stays out of sync until all earlier records are committed and drained, and then skips the lost ones: check that an uplink is working and that enough gateways are in sync",

@@ -114,7 +114,9 @@ func (e *Encoder) Reset(h Header, pos int64) {
 		e.buf = h.AppendTo(e.buf)
 	}
 	e.start = len(e.buf)
-	e.pos, e.identity, e.frames = pos, h.Identity(), 0
+	e.pos = pos
+	e.identity = h.Identity()
+	e.frames = 0
 	var zero [CommitHeaderLen]byte
 	e.buf = append(e.buf, zero[:]...)
 }

@@ -81,20 +81,26 @@ func (f Footer) AppendTo(dst []byte) []byte {
 	size := len(refs) + len(summary) + TrailerLen
 	dst = append(dst, make([]byte, int(PageAlign(int64(size)))-size)...)
 	dst = append(append(dst, refs...), summary...)
-	f.refsLen, f.refsCRC = uint32(len(refs)), checksum(refs)
-	f.summaryLen, f.summaryCRC = uint32(len(summary)), checksum(summary)
+	f.refsLen = uint32(len(refs))
+	f.refsCRC = checksum(refs)
+	f.summaryLen = uint32(len(summary))
+	f.summaryCRC = checksum(summary)
 	return f.Trailer.appendTo(dst)
 }
 
 func appendRefs(dst []byte, e *PartitionIndex) []byte {
-	offset, pos, age := e.Base, uint32(0), int64(0)
+	offset := e.Base
+	pos := uint32(0)
+	age := int64(0)
 	for _, r := range e.Refs {
 		dst = binary.AppendUvarint(dst, uint64(r.Offset-offset))
 		dst = binary.AppendUvarint(dst, uint64(r.Pos-pos))
 		dst = binary.AppendUvarint(dst, uint64(r.Len))
 		dst = binary.AppendUvarint(dst, uint64(r.Arrival.Age()-age))
 		dst = binary.AppendUvarint(dst, uint64(r.Arrival.Lag()))
-		offset, pos, age = r.Offset, r.Pos, r.Arrival.Age()
+		offset = r.Offset
+		pos = r.Pos
+		age = r.Arrival.Age()
 	}
 	return dst
 }
@@ -209,7 +215,11 @@ func parseSummary(tail []byte) (Footer, []partitionRefs, error) {
 	n := d.next()
 	var order []partitionRefs
 	for range n {
-		id, base, length, size, truncated := d.next(), d.next(), d.next(), d.next(), d.next()
+		id := d.next()
+		base := d.next()
+		length := d.next()
+		size := d.next()
+		truncated := d.next()
 		o := partitionRefs{id: uint32(id), count: d.next(), refsLen: d.next()}
 		if d.failed || id > 1<<32-1 || o.count > uint64(t.Used) {
 			return f, nil, errFooterSummary
@@ -236,7 +246,9 @@ func parseRefs(e *PartitionIndex, b []byte, count uint64) error {
 		return errFooterRefs
 	}
 	e.Refs = make([]BatchRef, 0, count)
-	offset, pos, age := e.Base, uint64(0), int64(0)
+	offset := e.Base
+	pos := uint64(0)
+	age := int64(0)
 	for range count {
 		offset += int64(d.next())
 		pos += d.next()

@@ -59,7 +59,8 @@ func (ix Index) Truncate(p uint32, offset int64) {
 		e.Bytes -= int64(r.Len)
 	}
 	e.Refs = e.Refs[:keep]
-	e.Base, e.Next = min(e.Base, offset), min(e.Next, offset)
+	e.Base = min(e.Base, offset)
+	e.Next = min(e.Next, offset)
 }
 
 // Reset removes all batches of p, including those in older segments. The log continues at offset, which may

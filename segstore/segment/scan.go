@@ -46,7 +46,8 @@ func (d *Damage) Unwrap() error { return d.Cause }
 // Scan returns only errors from r and from fn. Corruption is reported through damaged.
 func Scan(r io.ReaderAt, h Header, seqEnd uint64, fn func(Commit) error, damaged func(*Damage)) (end int64, err error) {
 	s := scanner{r: r, identity: h.Identity(), limit: int64(h.SizeBytes)}
-	pos, seq := int64(PageSize), h.FirstSeq
+	pos := int64(PageSize)
+	seq := h.FirstSeq
 	for seqEnd == 0 || seq < seqEnd {
 		c, err := s.read(pos, seq)
 		if errors.Is(err, ErrChecksum) { // the bytes may have been damaged on their way from the disk
@@ -57,7 +58,8 @@ func Scan(r io.ReaderAt, h Header, seqEnd uint64, fn func(Commit) error, damaged
 			if err := fn(c); err != nil {
 				return pos, err
 			}
-			pos, seq = c.Next(), seq+1
+			pos = c.Next()
+			seq = seq + 1
 			continue
 		}
 		if _, isIO := errors.AsType[ioError](err); isIO {
@@ -76,7 +78,8 @@ func Scan(r io.ReaderAt, h Header, seqEnd uint64, fn func(Commit) error, damaged
 				return pos, err
 			}
 		}
-		pos, seq = at, next
+		pos = at
+		seq = next
 	}
 	return pos, nil
 }
@@ -125,7 +128,8 @@ func (s *scanner) bytes(pos, n int64) ([]byte, error) {
 	if err != nil && !(errors.Is(err, io.EOF) && have >= n) {
 		return nil, ioError{fmt.Errorf("read %d bytes at %d: %w", want-buffered, pos+buffered, err)}
 	}
-	s.ahead, s.aheadPos = s.buf[:have], pos
+	s.ahead = s.buf[:have]
+	s.aheadPos = pos
 	return s.ahead[:n], nil
 }
 

@@ -30,7 +30,8 @@ func (t *Table) PutAll(ctx context.Context, changes []Change) {
 		reserved += more
 	}
 	defer t.release(reserved)
-	done, sent := make(completion, len(changes)), 0
+	done := make(completion, len(changes))
+	sent := 0
 	for i := range changes {
 		c := &changes[i]
 		if c.Err != nil {

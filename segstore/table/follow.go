@@ -138,7 +138,8 @@ func (t *Table) Run(ctx context.Context) error {
 
 // watch returns a channel that receives a value when there may be more to read.
 func (t *Table) watch() (appended <-chan struct{}, unwatch func()) {
-	appended, unwatch = nil, func() {}
+	appended = nil
+	unwatch = func() {}
 	if t.c.Store.Log(t.id) == nil {
 		appended, unwatch = t.c.Replicas.Watch()
 	}
@@ -257,7 +258,8 @@ func (t *Table) read(v *values, b []byte) error {
 				t.notify(string(r.Key))
 			}
 		}
-		v.next, b = h.NextOffset(), rest
+		v.next = h.NextOffset()
+		b = rest
 	}
 	return nil
 }

@@ -37,10 +37,13 @@ func (t *Table) Newest(key string) []byte {
 	}
 	t.mu.Lock()
 	if t.values.log == part.log {
-		value, part.from = t.values.byKey[key].value, t.values.next
+		value = t.values.byKey[key].value
+		part.from = t.values.next
 	}
 	t.mu.Unlock()
-	part.truncations, part.from, part.to = part.log.Truncations(), max(part.from, part.log.StartOffset()), part.log.EndOffset()
+	part.truncations = part.log.Truncations()
+	part.from = max(part.from, part.log.StartOffset())
+	part.to = part.log.EndOffset()
 	for _, later := range t.unread.get(part, key) {
 		switch choose(t.c.Choose, key, value, later) {
 		case Replace:
@@ -58,7 +61,8 @@ func (u *unread) get(part logPart, key string) [][]byte {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if part != u.part {
-		u.part, u.values = part, map[string][][]byte{}
+		u.part = part
+		u.values = map[string][][]byte{}
 		if u.read() != nil { // Run deals with unreadable records
 			u.part = logPart{} // the next call reads again
 		}

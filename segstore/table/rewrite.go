@@ -88,7 +88,8 @@ const (
 
 // request appends a request to rewrite all values below an offset.
 func (t *Table) request(ctx context.Context, below int64) {
-	t.lastRequest, t.lastRequestAt = below, time.Now()
+	t.lastRequest = below
+	t.lastRequestAt = time.Now()
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	r := batch.Record{Timestamp: time.Now().UnixMilli(), Value: binary.BigEndian.AppendUint64(nil, uint64(below))}

@@ -331,7 +331,8 @@ func (t *Table) awaitRewrite(ctx context.Context) error {
 func (t *Table) await(ctx context.Context, ok func(*values) bool) error {
 	for {
 		t.mu.Lock()
-		done, changed := ok(t.values), t.changed
+		done := ok(t.values)
+		changed := t.changed
 		t.mu.Unlock()
 		if done {
 			return nil

@@ -243,7 +243,8 @@ func (l *Log) AddEvery(interval time.Duration, r Record) {
 	}
 	anywhere := r
 	anywhere.From = ""
-	key, now := string(anywhere.encode()), time.Now()
+	key := string(anywhere.encode())
+	now := time.Now()
 	l.mu.Lock()
 	if len(l.recent) >= maxRepeats {
 		l.recent = map[string]time.Time{}
@@ -294,7 +295,9 @@ func SetDetails(ctx context.Context, details any) {
 
 func (l *Log) complete(r *Record) {
 	r.stamp()
-	r.Clock, r.Site, r.Gateway = l.config.Clock(), l.config.Site, l.config.Gateway
+	r.Clock = l.config.Clock()
+	r.Site = l.config.Site
+	r.Gateway = l.config.Gateway
 }
 
 var errTooMany = fmt.Errorf("%d records are queued in the data directory", maxFiles)
@@ -359,7 +362,9 @@ func (l *Log) Run(ctx context.Context, stream Stream) error {
 		l.mu.Lock()
 		if l.appendErr = err; err == nil {
 			close(l.moved)
-			l.queue, l.moved, l.waitingSince = l.queue[1:], make(chan struct{}), time.Now()
+			l.queue = l.queue[1:]
+			l.moved = make(chan struct{})
+			l.waitingSince = time.Now()
 		}
 		l.mu.Unlock()
 		if err != nil {
@@ -371,7 +376,8 @@ func (l *Log) Run(ctx context.Context, stream Stream) error {
 
 // move appends a record to the stream, and removes its file.
 func (l *Log) move(ctx context.Context, q queued, stream Stream) error {
-	path, value := recordPath(l.config.Data, q.id), q.value
+	path := recordPath(l.config.Data, q.id)
+	value := q.value
 	if value == nil {
 		var r Record
 		text, err := textfile.Read(path, maxRecordBytes)
@@ -381,7 +387,8 @@ func (l *Log) move(ctx context.Context, q queued, stream Stream) error {
 			return nil
 		}
 		if value = text; r.Gateway == "" {
-			r.Site, r.Gateway = l.config.Site, l.config.Gateway
+			r.Site = l.config.Site
+			r.Gateway = l.config.Gateway
 			value = r.encode()
 		}
 	}
@@ -405,7 +412,8 @@ func (l *Log) Flush(ctx context.Context) {
 	defer cancel()
 	for ctx.Err() == nil {
 		l.mu.Lock()
-		empty, moved := len(l.queue) == 0, l.moved
+		empty := len(l.queue) == 0
+		moved := l.moved
 		l.mu.Unlock()
 		if empty {
 			return

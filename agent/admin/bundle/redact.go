@@ -56,7 +56,8 @@ func redactJSON(text []byte) []byte {
 	var out []byte
 	end := 0
 	for _, at := range jsonString.FindAllSubmatchIndex(text, -1) {
-		name, value := "", redactString(text[at[4]:at[5]])
+		name := ""
+		value := redactString(text[at[4]:at[5]])
 		out = append(out, text[end:at[0]]...)
 		if at[2] >= 0 {
 			quoted := bytes.TrimRight(text[at[2]:at[3]], ": \t\r\n")
@@ -66,7 +67,8 @@ func redactJSON(text []byte) []byte {
 		if slices.ContainsFunc(secretNames, func(secret string) bool { return strings.HasSuffix(name, secret+`"`) }) {
 			value = []byte(`"…"`)
 		}
-		out, end = append(out, value...), at[1]
+		out = append(out, value...)
+		end = at[1]
 	}
 	return append(out, Redact(text[end:])...) // the remainder may hold a truncated string
 }

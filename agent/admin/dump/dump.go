@@ -105,7 +105,10 @@ func (d Decoder) describeBatch(out *Frame, p metadata.PartitionID, b []byte) {
 		out.Problem = err.Error()
 		return
 	}
-	out.FirstOffset, out.LastOffset, out.LeaderEpoch, out.Codec = &h.BaseOffset, new(h.LastOffset()), &h.LeaderEpoch, h.Codec().String()
+	out.FirstOffset = &h.BaseOffset
+	out.LastOffset = new(h.LastOffset())
+	out.LeaderEpoch = &h.LeaderEpoch
+	out.Codec = h.Codec().String()
 	if !d.Records {
 		return
 	}

@@ -83,7 +83,8 @@ func (b *Backward) Next(ctx context.Context) (m *Message, more bool, err error) 
 		return nil, false, nil
 	}
 	if n := len(l.found); n > 0 {
-		m, l.found = &l.found[n-1], l.found[:n-1]
+		m = &l.found[n-1]
+		l.found = l.found[:n-1]
 		return m, true, nil
 	}
 	err = b.readChunk(ctx, l)
@@ -195,7 +196,8 @@ func (b *Backward) readChunk(ctx context.Context, l *backwardLog) error {
 			return nil
 		}
 	}
-	l.End, l.found = c.first, c.found
+	l.End = c.first
+	l.found = c.found
 	if c.time != 0 {
 		l.reached = c.time
 	}

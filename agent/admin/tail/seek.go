@@ -18,10 +18,12 @@ const disorder = time.Minute
 // With a local replica that is in sync, it uses the log's time index, which holds for any order of
 // timestamps. Otherwise it relies on their order.
 func (r *Range) SkipBefore(t time.Time) {
-	offset, isIndexed := int64(0), false
+	offset := int64(0)
+	isIndexed := false
 	switch log := r.Log.(type) {
 	case *segstore.Log:
-		offset, isIndexed = log.OffsetForTime(r.Next, t.UnixMilli()), true
+		offset = log.OffsetForTime(r.Next, t.UnixMilli())
+		isIndexed = true
 	case *sitelog.Log:
 		offset, isIndexed = log.OffsetForTime(r.Next, t.UnixMilli())
 	}
@@ -69,11 +71,14 @@ func (r *Range) search(isLate func(*batch.Header) bool) int64 {
 	low, high := r.Next, r.End
 	for low < high {
 		middle := low + (high-low)/2
-		first, next := middle, middle+1
+		first := middle
+		next := middle + 1
 		var header *batch.Header
 		if b, err := r.read(middle, nil, 1); err == nil {
 			if h, err := batch.ParseHeader(b); err == nil {
-				header, first, next = &h, min(h.BaseOffset, first), max(h.NextOffset(), next)
+				header = &h
+				first = min(h.BaseOffset, first)
+				next = max(h.NextOffset(), next)
 			}
 		}
 		if isLate(header) {

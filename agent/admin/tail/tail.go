@@ -93,7 +93,8 @@ const pollInterval = time.Second
 // Tail emits the records that q selects. In a site it covers all partitions, including those without a local
 // replica.
 func (s *Source) Tail(ctx context.Context, q api.TailQuery, emit Emit) error {
-	read, remaining := s.tailStreams, q.Limit
+	read := s.tailStreams
+	remaining := q.Limit
 	if q.Stream == metadata.DLQStream {
 		read = s.tailDLQ
 	}
@@ -430,7 +431,8 @@ func (t *tail) oldest() (oldest *Range, err error) {
 			return nil, err
 		}
 		if len(l.batches) > t.readBytes() && len(t.logs) > 1 {
-			l.batches, l.large = nil, true
+			l.batches = nil
+			l.large = true
 		}
 		hasNext := len(l.batches) > 0 || l.large
 		if hasNext && (oldest == nil || l.time < oldest.time) {
@@ -476,7 +478,8 @@ func (r *Range) setBatches(b []byte) error {
 		return nil
 	}
 	h, err := batch.ParseHeader(b)
-	r.batches, r.time = b, h.BaseTimestamp
+	r.batches = b
+	r.time = h.BaseTimestamp
 	return err
 }
 

@@ -87,7 +87,8 @@ func (b *Browser) History(ctx context.Context, q HistoryQuery) (*History, error)
 	if err := h.fill(ctx, reader); err != nil {
 		return nil, err
 	}
-	h.Next, h.Problem = encodeEnds(reader.Remaining()), problemText(errors.Join(unavailable, reader.Skipped()))
+	h.Next = encodeEnds(reader.Remaining())
+	h.Problem = problemText(errors.Join(unavailable, reader.Skipped()))
 	if reached := reader.Reached(); h.Next != "" && reached != math.MaxInt64 {
 		h.Reached = time.UnixMilli(min(max(reached, 0), h.Time.UnixMilli())).UTC()
 	}
@@ -96,7 +97,8 @@ func (b *Browser) History(ctx context.Context, q HistoryQuery) (*History, error)
 
 // fill reads one page. The only errors are those of ctx.
 func (h *History) fill(ctx context.Context, reader *tail.Backward) error {
-	deadline, bytes := time.Now().Add(searchTime), 0
+	deadline := time.Now().Add(searchTime)
+	bytes := 0
 	for len(h.Messages) < maxPageMessages && bytes < maxPageBytes {
 		m, more, err := reader.Next(ctx)
 		if !more {

@@ -142,7 +142,9 @@ func (x *index) catchUp(ctx context.Context, ranges []*tail.Range) error {
 func (x *index) search(ctx context.Context, deadline time.Time) error {
 	for x.searching && time.Now().Before(deadline) {
 		if x.bytes > x.c.MaxBytes-maxTopicBytes-previewBytes-entryOverhead {
-			x.searching, x.omitted, x.unseeded = false, true, nil
+			x.searching = false
+			x.omitted = true
+			x.unseeded = nil
 			break
 		}
 		if len(x.unseeded) > 0 {
@@ -195,8 +197,11 @@ func (x *index) put(m *tail.Message) *entry {
 		x.partitions[m.Partition] = new(m.Partition)
 	}
 	x.bytes += len(m.Value) - len(e.preview)
-	e.preview, e.size, e.time = string(m.Value), int32(m.Size), m.Time
-	e.log, e.offset = x.partitions[m.Partition], m.Offset
+	e.preview = string(m.Value)
+	e.size = int32(m.Size)
+	e.time = m.Time
+	e.log = x.partitions[m.Partition]
+	e.offset = m.Offset
 	return e
 }
 
@@ -220,7 +225,9 @@ func (x *index) evictIfFull() {
 		x.entries.Delete(e)
 		x.bytes -= e.bytes()
 	}
-	x.omitted, x.searching, x.unseeded = true, false, nil
+	x.omitted = true
+	x.searching = false
+	x.unseeded = nil
 }
 
 // compareTopics orders topics level by level, so that each topic is directly followed by those below it. With

@@ -21,7 +21,9 @@ type arrivals struct {
 
 func (a *arrivals) add(t int64) {
 	if a.counts[0] == 0 {
-		a.first, a.last, a.counts[0] = t, t, 1
+		a.first = t
+		a.last = t
+		a.counts[0] = 1
 		return
 	}
 	a.first = min(a.first, t)
@@ -29,7 +31,8 @@ func (a *arrivals) add(t int64) {
 		shift := min(t/bucketMillis-a.last/bucketMillis, buckets)
 		copy(a.counts[shift:], a.counts[:])
 		clear(a.counts[:shift])
-		a.previous, a.last = a.last, t
+		a.previous = a.last
+		a.last = t
 	} else {
 		a.previous = max(a.previous, t)
 	}

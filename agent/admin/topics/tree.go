@@ -118,7 +118,8 @@ func (x *index) tree(ctx context.Context, q *TreeQuery, now time.Time) (t *Tree,
 		t.Since = time.UnixMilli(min(reached, now.UnixMilli())).UTC()
 	}
 	b := treeBuilder{query: q, now: now, retained: x.c.Retained}
-	matches, visited := matcher(q.Search), 0
+	matches := matcher(q.Search)
+	visited := 0
 	x.entries.Ascend(func(e *entry) bool {
 		if matches(e.topic) && mayRead(q.Viewer, e.topic) {
 			b.add(&t.Node, e)
@@ -156,8 +157,11 @@ type treeBuilder struct {
 
 // add counts an entry in each visible node on its path, and creates those nodes.
 func (b *treeBuilder) add(root *Node, e *entry) {
-	rate, age := e.rate(b.now), max(0, b.now.Sub(time.UnixMilli(e.time)).Seconds())
-	node, rest, hasMoreLevels := root, e.topic, true
+	rate := e.rate(b.now)
+	age := max(0, b.now.Sub(time.UnixMilli(e.time)).Seconds())
+	node := root
+	rest := e.topic
+	hasMoreLevels := true
 	for depth := 1; ; depth++ {
 		if node.Topics == 0 || age < node.AgeSeconds {
 			node.AgeSeconds = age
@@ -171,7 +175,8 @@ func (b *treeBuilder) add(root *Node, e *entry) {
 		if !node.Expanded {
 			return
 		}
-		start, name := len(e.topic)-len(rest), rest
+		start := len(e.topic) - len(rest)
+		name := rest
 		if hasMoreLevels = false; depth < maxDepth {
 			name, rest, hasMoreLevels = strings.Cut(rest, "/")
 		}

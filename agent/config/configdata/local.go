@@ -19,7 +19,8 @@ type Error struct {
 
 // Error returns the position, problem and hint on one line.
 func (e *Error) Error() string {
-	prefix, hint := e.File+": ", ""
+	prefix := e.File + ": "
+	hint := ""
 	if e.Line > 0 {
 		prefix = fmt.Sprintf("%s:%d:%d: ", e.File, e.Line, e.Column)
 	}

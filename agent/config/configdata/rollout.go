@@ -75,7 +75,8 @@ func (s *Site) Next(state *State) *Document {
 func (s *Site) Latest(siteID string) (revision int64, gateway string) {
 	for _, name := range slices.Sorted(maps.Keys(s.Reports)) {
 		if r := s.Reports[name]; r.CurrentSite == siteID && r.CurrentRevision > revision {
-			revision, gateway = r.CurrentRevision, name
+			revision = r.CurrentRevision
+			gateway = name
 		}
 	}
 	return revision, gateway
@@ -188,7 +189,9 @@ func (s *Site) NextRevision() int64 {
 // ReportFor returns the report for a gateway in the given state. missing is the reason it is not healthy yet,
 // or "".
 func (s *Site) ReportFor(state *State, missing string) Report {
-	next, rejected, current := s.Next(state), state.Rejected, state.Current
+	next := s.Next(state)
+	rejected := state.Rejected
+	current := state.Current
 	if current != nil && current.Site != s.ID {
 		current = nil
 	}

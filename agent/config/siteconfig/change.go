@@ -51,7 +51,9 @@ func (o *ChangeRequest) Replace(file, text string) error {
 		return err
 	}
 	whole, err := draft.Document("", 0, 0)
-	o.Replacement, o.Steps, o.Files = whole.WithoutContent(), nil, nil
+	o.Replacement = whole.WithoutContent()
+	o.Steps = nil
+	o.Files = nil
 	for _, f := range whole.Files {
 		o.addFile(f)
 	}
@@ -93,7 +95,8 @@ func (o *ChangeRequest) Derive(site string, from *configdata.Document) (*configd
 	switch {
 	case from == nil || o.Replacement != nil:
 	case from.Derived != nil:
-		v.Base, v.Changes = from.Derived.Base, slices.Clone(from.Derived.Changes)
+		v.Base = from.Derived.Base
+		v.Changes = slices.Clone(from.Derived.Changes)
 	default:
 		v.Base = from.WithoutContent()
 	}

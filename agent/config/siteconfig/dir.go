@@ -168,7 +168,8 @@ func (f *Dir) Start(c config.Sources) (config.Config, error) {
 	}
 	next, err := f.install(c)
 	if err != nil && f.state.Candidate != nil {
-		s, f.rolledBack = f.state, f.state.Candidate
+		s = f.state
+		f.rolledBack = f.state.Candidate
 		reject(&s, err.Error())
 		f.saveOrReject(s)
 		next, err = f.install(c)
@@ -178,11 +179,15 @@ func (f *Dir) Start(c config.Sources) (config.Config, error) {
 			f.loadErr = fmt.Errorf("revision %d: %w", f.state.Current.Revision, err)
 			// The site config may name another cluster or topic, so the other gateways drain for this one.
 			defaults := config.Default()
-			local.Uplink, local.Downlink = defaults.Uplink, defaults.Downlink
-			next, err = local, nil
+			local.Uplink = defaults.Uplink
+			local.Downlink = defaults.Downlink
+			next = local
+			err = nil
 		}
 	}
-	f.running, f.layers, f.ignored = next, next.Layers(), next.Ignored()
+	f.running = next
+	f.layers = next.Layers()
+	f.ignored = next.Ignored()
 	return next, err
 }
 
@@ -205,7 +210,8 @@ func (f *Dir) allowRetry() {
 	if !r.Restarts {
 		r.Tries = min(r.Tries, configdata.MaxTries-1)
 	}
-	r.Restarts, s.Rejected = false, &r
+	r.Restarts = false
+	s.Rejected = &r
 	f.saveOrReject(s)
 }
 
@@ -224,7 +230,8 @@ func (f *Dir) Reload() (config.Config, error) {
 	if err != nil {
 		return c, err
 	}
-	f.layers.Site, f.ignored = c.Layers().Site, c.Ignored() // a site config change triggers its own restart if it needs one
+	f.layers.Site = c.Layers().Site // a site config change triggers its own restart if it needs one
+	f.ignored = c.Ignored()
 	if !f.needsRestart(&c) {
 		f.layers = c.Layers()
 	}
@@ -372,7 +379,8 @@ func (f *Dir) Begin(d *configdata.Document, forceRestart bool) (needsRestart boo
 	proposedViaUpstream := d.Derived != nil && !d.Committed
 	mustReconnect := proposedViaUpstream && hasNewFiles
 	needsRestart = forceRestart || mustReconnect || f.needsRestart(&next)
-	s.Candidate, s.Started = d, !needsRestart
+	s.Candidate = d
+	s.Started = !needsRestart
 	return needsRestart, f.save(s)
 }
 
@@ -417,5 +425,6 @@ func reject(s *configdata.State, reason string) {
 		tries += r.Tries
 	}
 	s.Rejected = &configdata.Rejection{Site: d.Site, Revision: d.Revision, Committed: d.Committed, Tries: tries, Reason: reason}
-	s.Candidate, s.Started = nil, false
+	s.Candidate = nil
+	s.Started = false
 }

@@ -127,7 +127,8 @@ func (c *changer) table(path string, before, after map[string]any) error {
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(after)) {
-		p, v := join(path, key), after[key]
+		p := join(path, key)
+		v := after[key]
 		if reflect.DeepEqual(before[key], v) {
 			continue
 		}
@@ -248,12 +249,15 @@ func NewSnapshot(l config.Layers, data string) (*configdata.Snapshot, error) {
 		}
 		content, err := textfile.Read(path, maxSnapshotFileBytes)
 		if o.Path == "mqtt.password_file" { // setting the option is what makes loopback clients authenticate
-			path, content, err = "no-users", []byte("# The users are in the user store: see `cistern user`.\n"), nil
+			path = "no-users"
+			content = []byte("# The users are in the user store: see `cistern user`.\n")
+			err = nil
 		}
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", o.Path, err)
 		}
-		options[i].Value, options[i].Written = SnapshotDir+files.nameFile(portableName(path), configdata.NewFile(content)), nil
+		options[i].Value = SnapshotDir + files.nameFile(portableName(path), configdata.NewFile(content))
+		options[i].Written = nil
 	}
 	s := &configdata.Snapshot{Text: format(options, nil), Files: map[string][]byte{}}
 	for name, f := range files.files {

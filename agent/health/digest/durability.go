@@ -27,7 +27,8 @@ func Durability(d *api.Document) api.Durability {
 		}
 	}
 	if q := d.DLQ; q != nil && len(d.Site.Members) > 1 {
-		x.FewCopies, x.OneCopy = q.Records, q.Records
+		x.FewCopies = q.Records
+		x.OneCopy = q.Records
 	}
 	for s, p := range d.Partitions() {
 		if !s.SiteOnly {
@@ -68,11 +69,13 @@ func countCopies(d *api.Document, x *api.Durability, s *api.Stream, p *api.Parti
 	complete := slices.Concat(p.ISR, p.ELR)
 	reachable := slices.DeleteFunc(slices.Clone(complete), func(name string) bool { return !isReachable(d.Site, name) })
 	isOrphan := s.Origin != ""
-	x.FewCopies, x.OneCopy = x.FewCopies+p.Diverged, x.OneCopy+p.Diverged // an upper bound; they are about to be orphaned
+	x.FewCopies = x.FewCopies + p.Diverged // an upper bound; they are about to be orphaned
+	x.OneCopy = x.OneCopy + p.Diverged
 	switch {
 	case p.WantedCopies == 0, isOrphan && p.Backlog.Records+p.MaybeAcked == 0: // the site does not have the partition, or it is drained
 	case len(reachable) == 0:
-		bound, known := &x.Unavailable, int64(0)
+		bound := &x.Unavailable
+		known := int64(0)
 		if len(complete) == 0 {
 			bound = &x.MaybeLost
 		}
@@ -83,8 +86,10 @@ func countCopies(d *api.Document, x *api.Durability, s *api.Stream, p *api.Parti
 	case len(reachable) >= p.WantedCopies:
 	case isResponsibleFor(d, p, false):
 		few, one := lackingCopies(d, p, reachable)
-		x.FewCopies, x.OneCopy = x.FewCopies+few, x.OneCopy+one
-		x.UnderReplicated, x.Counted = x.UnderReplicated+1, x.Counted+1
+		x.FewCopies = x.FewCopies + few
+		x.OneCopy = x.OneCopy + one
+		x.UnderReplicated = x.UnderReplicated + 1
+		x.Counted = x.Counted + 1
 	default:
 		x.UnderReplicated++
 	}

@@ -25,7 +25,8 @@ func NewReport(d *api.Document, next time.Duration) *api.Report {
 		Uplink:  d.Uplink.State, Upstream: d.Uplink.Kind, Devices: d.MQTT.Clients, FreeBytes: d.Storage.FreeBytes, Forecast: d.Storage.Forecast,
 		Rates: api.Rates{Received: roundRate(d.MQTT.ReceivedPerSecond), Drained: roundRate(d.Uplink.RecordsPerSecond), DrainedBytes: roundRate(d.Uplink.BytesPerSecond)},
 	}
-	r.DevicesOffline, r.Delivery = d.MQTT.DevicesOffline, d.Delivery
+	r.DevicesOffline = d.MQTT.DevicesOffline
+	r.Delivery = d.Delivery
 	r.Counters = api.Counters{Received: d.Received(), Drained: d.Uplink.Records, ConnectsRejected: d.MQTT.ConnectsRejected}
 	for _, p := range d.Partitions() {
 		r.Counters.Discarded += p.Dropped + p.Lost
@@ -132,7 +133,8 @@ func backlogOf(d *api.Document, p *api.Partition) api.Backlog {
 	}
 	hasOutage := !d.Site.HasUplink() || d.Site.HasNoQuorum()
 	if hasOutage && !d.Drains(p) && b.Records > 0 {
-		b.Records, b.AtMost = b.Records+p.MaybeAcked, true
+		b.Records = b.Records + p.MaybeAcked
+		b.AtMost = true
 	}
 	return b
 }

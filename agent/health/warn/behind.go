@@ -20,7 +20,8 @@ func (c *check) checkGrowth() {
 			continue
 		}
 		if worst == nil || b.InPerSecond-b.OutPerSecond > worst.InPerSecond-worst.OutPerSecond {
-			worst, name = b, s.ID(p).String()
+			worst = b
+			name = s.ID(p).String()
 		}
 	}
 	if worst != nil {
@@ -41,9 +42,11 @@ func isDraining(d *api.Document, p *api.Partition) bool {
 // bottleneck names what the drain spends most of its time on, and the fix.
 func bottleneck(b *status.BacklogGrowth, u *status.Uplink) string {
 	limit := cmp.Or(u.Pacing, new(status.Pacing)).BytesPerSecond
-	waiting, limited := b.AwaitingAck, b.Paced
+	waiting := b.AwaitingAck
+	limited := b.Paced
 	if limit == 0 { // the limiter only keeps the link's queue short
-		waiting, limited = waiting+limited, 0
+		waiting = waiting + limited
+		limited = 0
 	}
 	switch max(waiting, limited, b.Preparing, b.Retrying) {
 	case waiting:

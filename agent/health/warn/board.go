@@ -34,7 +34,8 @@ func (c *check) checkBoard() {
 // isOverBudget reports whether too much was written to the disk that holds the data directory. The journal's
 // writes in excess of the budget don't count while it has allowance left.
 func isOverBudget(w *hardware.WriteStats, s *api.Storage) bool {
-	perDay, budget := w.PerDay(), float64(s.DailyWriteBudget)
+	perDay := w.PerDay()
+	budget := float64(s.DailyWriteBudget)
 	if perDay <= 0 || budget == 0 {
 		return false
 	}

@@ -21,13 +21,15 @@ func (c *check) checkDevices() {
 		f := c.checkProblem(p)
 		f.Subject = api.Subject{}
 		if f.count == 1 {
-			f.Device, f.User = human.Shorten(p.Client, api.MaxReportName), human.Shorten(p.User, api.MaxReportName)
+			f.Device = human.Shorten(p.Client, api.MaxReportName)
+			f.User = human.Shorten(p.User, api.MaxReportName)
 		}
 	}
 }
 
 func (c *check) checkProblem(p *problem.Problem) *finding {
-	who, often := deviceText(p), times(p.Count)
+	who := deviceText(p)
+	often := times(p.Count)
 	// A rejection is over once it is overdue, judging by how often it has recurred.
 	unlessOver := func(code api.Code) api.Code {
 		if p.Count > 0 && c.now.Sub(p.Last) > overAfter+2*p.LongestPause {

@@ -144,7 +144,8 @@ func (h *Health) Update(facts *Facts) []api.ActiveWarning {
 	}
 	slices.SortStableFunc(active, func(a, b *finding) int { return a.Code.Rank() - b.Code.Rank() })
 	h.recordChanges(active, c.now)
-	h.active, h.since = active, since
+	h.active = active
+	h.since = since
 	return h.list()
 }
 

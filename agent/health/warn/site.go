@@ -120,7 +120,9 @@ func (c *check) checkLinks(m *api.Member) {
 
 // checkReplicas covers the replicas on m that are out of sync.
 func (c *check) checkReplicas(m *api.Member) {
-	count, hasSpare, reason := 0, false, ""
+	count := 0
+	hasSpare := false
+	reason := ""
 	for _, p := range c.Partitions() {
 		isOutOfSync := p.UnderReplicated && slices.Contains(p.Replicas, m.Name) && !slices.Contains(p.ISR, m.Name)
 		if !isOutOfSync || c.Site.HasHandedOver(p) {

@@ -34,9 +34,11 @@ func (c *check) checkStore() {
 
 // checkDamage covers the disk itself. checkLosses covers the records.
 func (c *check) checkDamage() {
-	damaged, repaired := c.Storage.Damaged, cmp.Or(c.Site, new(api.Site)).Repaired
+	damaged := c.Storage.Damaged
+	repaired := cmp.Or(c.Site, new(api.Site)).Repaired
 	if damaged+repaired != c.h.damage {
-		c.h.damage, c.h.damagedAt = damaged+repaired, c.now
+		c.h.damage = damaged + repaired
+		c.h.damagedAt = c.now
 	}
 	if c.now.Sub(c.h.damagedAt) < NoteTTL {
 		c.when(damaged > 0, api.DiskDamaged, "This has happened %s since the gateway started.", times(damaged))

@@ -102,7 +102,8 @@ func (c *check) checkConfig() {
 }
 
 func (c *check) checkBridge(b *api.Bridge) {
-	in, out := cmp.Or(b.Inbound, new(status.BridgeInbound)), cmp.Or(b.Outbound, new(status.BridgeOutbound))
+	in := cmp.Or(b.Inbound, new(status.BridgeInbound))
+	out := cmp.Or(b.Outbound, new(status.BridgeOutbound))
 	switch {
 	case !b.Connected && b.Error != "":
 		c.raise(api.BridgeDown, "The bridge %s has no connection: %s.", b.Name, b.Error)

@@ -129,12 +129,14 @@ func Explain(key string, err error) error {
 	hint := "`ip address` shows the addresses of this host; 0.0.0.0 stands for all of them"
 	switch {
 	case op.Net == "unix":
-		key, hint = "socket in [status]", socketHint(err)
+		key = "socket in [status]"
+		hint = socketHint(err)
 	case errors.Is(err, syscall.EADDRINUSE):
 		var user portOwner
 		listening := user.find(op.Addr) // if not, an outgoing connection holds the port temporarily
 		if user.pid == os.Getpid() {
-			err, hint = fmt.Errorf("this gateway uses %s for something else already", op.Addr), "each needs a port of its own"
+			err = fmt.Errorf("this gateway uses %s for something else already", op.Addr)
+			hint = "each needs a port of its own"
 			break
 		}
 		hint = addressHints[key]

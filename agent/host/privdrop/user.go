@@ -104,7 +104,8 @@ func walk(path string) (steps []step) {
 		dir, _ := os.Getwd()
 		path = dir + "/" + path // not filepath.Abs, which would resolve ".." before a link
 	}
-	at, rest := "/", strings.Split(path, "/")
+	at := "/"
+	rest := strings.Split(path, "/")
 	for links := 0; len(rest) > 0 && links <= maxLinks; {
 		next := filepath.Join(at, rest[0])
 		rest = rest[1:]
@@ -135,7 +136,8 @@ var ErrNotRootOnly = errors.New("root does not trust a file that another user ca
 // path leads. It returns fs.ErrNotExist if the file is missing.
 func CheckRootOnly(path string) error {
 	for _, step := range walk(path) {
-		isLink, isSticky := step.mode&fs.ModeSymlink != 0, step.mode&fs.ModeSticky != 0 && step.mode.IsDir()
+		isLink := step.mode&fs.ModeSymlink != 0
+		isSticky := step.mode&fs.ModeSticky != 0 && step.mode.IsDir()
 		if step.uid != 0 {
 			return fmt.Errorf("%w: %s belongs to %s; check the content of %s, and run `sudo chown -h root %s`",
 				ErrNotRootOnly, step.path, Name(step.uid), path, sys.ShellQuote(step.path))

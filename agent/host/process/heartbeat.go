@@ -76,7 +76,8 @@ func (h *Heartbeat) stuck() string {
 
 // feed calls notify periodically until ctx is canceled, except while a component is stuck.
 func (h *Heartbeat) feed(ctx context.Context, log *slog.Logger, interval time.Duration, notify func() error) {
-	before, fed := "", true
+	before := ""
+	fed := true
 	for ; ctx.Err() == nil; _ = retry.Sleep(ctx, interval) {
 		stuck := h.stuck()
 		switch {

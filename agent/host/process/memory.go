@@ -66,7 +66,8 @@ func (h *heapLimit) afterCollection() {
 func (h *heapLimit) adjust() {
 	metrics.Read(h.samples)
 	value := func(i int) uint64 { return h.samples[i].Value.Uint64() }
-	live, others := value(0), value(1)-value(2)-value(3)-value(4)
+	live := value(0)
+	others := value(1) - value(2) - value(3) - value(4)
 	growth := heapGrowth(h.bytes, live, others) / 10 * 10
 	if growth != h.growth {
 		h.growth = growth

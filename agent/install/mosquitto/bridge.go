@@ -191,7 +191,8 @@ func (c *converter) convertAddresses(b *bridge) {
 
 // convertCredentials converts the user and the password.
 func (c *converter) convertCredentials(b *bridge) {
-	user, password := c.use(b.section, "remote_username"), c.use(b.section, "remote_password")
+	user := c.use(b.section, "remote_username")
+	password := c.use(b.section, "remote_password")
 	if user != nil {
 		b.set("user", quote(user.value))
 	}
@@ -214,7 +215,8 @@ func (c *converter) convertCredentials(b *bridge) {
 // bridge flag. Unless the user chose that explicitly or said that the broker is not a Mosquitto, the gateway
 // tries MQTT 5 first, which lets it see what the broker denies.
 func (c *converter) convertVersion(b *bridge) {
-	version, private := c.use(b.section, "bridge_protocol_version"), c.use(b.section, "try_private")
+	version := c.use(b.section, "bridge_protocol_version")
+	private := c.use(b.section, "try_private")
 	if version.text() == "mqttv31" {
 		c.ignore(version, "the gateway uses MQTT 3.1.1, which every maintained broker supports")
 	}
@@ -229,7 +231,9 @@ func (c *converter) convertVersion(b *bridge) {
 
 // convertNotifications converts the directives for connection state messages.
 func (c *converter) convertNotifications(b *bridge) {
-	enabled, localOnly, topic := c.use(b.section, "notifications"), c.use(b.section, "notifications_local_only"), c.use(b.section, "notification_topic")
+	enabled := c.use(b.section, "notifications")
+	localOnly := c.use(b.section, "notifications_local_only")
+	topic := c.use(b.section, "notification_topic")
 	if enabled != nil && !enabled.isTrue() {
 		return
 	}

@@ -64,7 +64,8 @@ func (c *converter) convertBridgeTLS(b *bridge) (protected bool) {
 // convertBridgeCAs converts the CAs that the bridge trusts. It returns false if they cannot be read, since
 // the gateway would otherwise trust the system CAs.
 func (c *converter) convertBridgeCAs(b *bridge) bool {
-	file, dir := c.use(b.section, "bridge_cafile"), c.use(b.section, "bridge_capath")
+	file := c.use(b.section, "bridge_cafile")
+	dir := c.use(b.section, "bridge_capath")
 	trustsSystem := isSystemCA(file) || isSystemCA(dir) || b.find("bridge_tls_use_os_certs").isTrue()
 	fail := func(d *directive, err error) bool {
 		c.addDifference(d, "this bridge is left out, because its CAs can't be used (%s): correct that, or run the import where they can be read", err)
@@ -124,7 +125,8 @@ func (c *converter) convertBridgeCAs(b *bridge) bool {
 // convertBridgeCertificate converts the client certificate. It returns false if the certificate cannot be
 // used.
 func (c *converter) convertBridgeCertificate(b *bridge) bool {
-	certFile, keyFile := c.use(b.section, "bridge_certfile"), c.use(b.section, "bridge_keyfile")
+	certFile := c.use(b.section, "bridge_certfile")
+	keyFile := c.use(b.section, "bridge_keyfile")
 	if (certFile == nil) != (keyFile == nil) {
 		c.addDifference(cmp.Or(certFile, keyFile), "this bridge is left out, because a client certificate needs both bridge_certfile and bridge_keyfile: add the other one")
 		return false
@@ -141,7 +143,8 @@ func (c *converter) convertBridgeCertificate(b *bridge) bool {
 		}
 		files = append(files, f)
 	}
-	cert, key := files[0], files[1]
+	cert := files[0]
+	key := files[1]
 	b.set("tls.cert_file", c.refer(cert, ""))
 	if info, err := os.Stat(key.path); c.Copy == nil && err == nil && sys.IsExposed(info) { // the gateway would not start with it
 		if key.path, err = c.save("bridge-key.pem", key.content); err != nil {

@@ -56,7 +56,8 @@ func (s openSSLSuite) matches(selector string) bool {
 // ciphers(1). As in OpenSSL, an unknown keyword selects nothing. It returns an error if it cannot evaluate
 // the list.
 func selectSuites(list string) (ids []uint16, err error) {
-	selected, banned := map[uint16]bool{}, map[uint16]bool{}
+	selected := map[uint16]bool{}
+	banned := map[uint16]bool{}
 	for i, item := range strings.FieldsFunc(list, func(r rune) bool { return strings.ContainsRune(": ,;", r) }) {
 		switch {
 		case item == "DEFAULT" && i == 0:

@@ -82,7 +82,8 @@ func readDatabase(r *bufio.Reader, now time.Time) (*Database, error) {
 	if header.Version < minVersion || header.Version > maxVersion {
 		return nil, fmt.Errorf("the database has format %d; only the formats of Mosquitto 1.6 to 2.0 are supported", header.Version)
 	}
-	d, messages := new(Database), map[[8]byte]*storedMessage{}
+	d := new(Database)
+	messages := map[[8]byte]*storedMessage{}
 	for {
 		var chunk struct{ Type, Length uint32 }
 		if err := binary.Read(r, binary.BigEndian, &chunk); err == io.EOF {
@@ -135,7 +136,8 @@ func addMessage(messages map[[8]byte]*storedMessage, body []byte, now time.Time)
 	if h.Retain == 0 {
 		return nil
 	}
-	topic, rest := body[n:n+int(h.Topic)], body[n+int(h.Topic):]
+	topic := body[n : n+int(h.Topic)]
+	rest := body[n+int(h.Topic):]
 	if h.Payload > mqtt.MaxPacketBytes {
 		messages[h.ID] = &storedMessage{Publish: packet.Publish{Topic: bytes.Clone(topic)}, unsupported: true}
 		return nil
@@ -150,7 +152,10 @@ func addMessage(messages map[[8]byte]*storedMessage, body []byte, now time.Time)
 	m := new(storedMessage) // decoded as a PUBLISH without a payload, which encodes properties the same way
 	publish := append(append(binary.BigEndian.AppendUint16(nil, h.Topic), topic...), properties...)
 	m.unsupported = m.Decode(packet.V5, 0, publish) != nil
-	m.Topic, m.Payload, m.QoS, m.Retain = topic, rest[:h.Payload], min(h.QoS, 2), true
+	m.Topic = topic
+	m.Payload = rest[:h.Payload]
+	m.QoS = min(h.QoS, 2)
+	m.Retain = true
 	if expires := int64(binary.NativeEndian.Uint64(h.Expires[:])); expires != 0 {
 		m.expired = expires <= now.Unix()
 		m.Properties.SetNumber(packet.MessageExpiryInterval, uint32(min(expires-now.Unix(), math.MaxUint32)))

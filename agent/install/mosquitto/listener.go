@@ -41,7 +41,8 @@ func (c *conf) allListeners() (all []*listener) {
 	l := &listener{section: c.defaults, first: cmp.Or(port, host, c.opensDefaultListener()), isDefault: true,
 		host: host.text(), port: cmp.Or(port.text(), "1883")}
 	if port == nil && host == nil && len(c.listeners) == 0 {
-		l.host, l.local = "localhost", true
+		l.host = "localhost"
+		l.local = true
 	}
 	if l.first != nil || l.local {
 		all = append(all, l)

@@ -60,7 +60,8 @@ func accept(notes []Note, ids []string) error {
 			if position != "" && position != n.Position() {
 				return fmt.Errorf("%s is ambiguous: accept %s or %s", id, position, n.Position())
 			}
-			notes[i].Kind, position = Accepted, n.Position()
+			notes[i].Kind = Accepted
+			position = n.Position()
 		}
 		if position == "" {
 			return fmt.Errorf("there is no difference to accept at %q; name one as FILE:LINE", id)
@@ -127,7 +128,8 @@ func comment(prefix, text string) string {
 	line := prefix
 	for word := range strings.FieldsSeq(printable(text)) {
 		if line != prefix && len(line)+1+len(word) > 80 {
-			lines, line = lines+line+"\n", prefix
+			lines = lines + line + "\n"
+			line = prefix
 		}
 		line += " " + word
 	}

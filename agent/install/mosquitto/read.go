@@ -201,10 +201,12 @@ func unknownError(name string) error {
 func (p *fileParser) begin(d *directive) error {
 	switch d.name {
 	case "listener":
-		p.listener, p.listeners = len(p.listeners), append(p.listeners, nil)
+		p.listener = len(p.listeners)
+		p.listeners = append(p.listeners, nil)
 	case "connection":
 		duplicate := slices.ContainsFunc(p.bridges, func(b section) bool { return b[0].value == d.value })
-		p.bridge, p.bridges = len(p.bridges), append(p.bridges, nil)
+		p.bridge = len(p.bridges)
+		p.bridges = append(p.bridges, nil)
 		if duplicate { // keep the section, so that its other lines are not reported too
 			p.invalid = append(p.invalid, invalidLine{d, errors.New("another bridge has this name")})
 		}
@@ -310,7 +312,8 @@ func (c *conf) locate(path string) (string, error) {
 		case err != nil:
 			firstErr = cmp.Or(firstErr, err)
 		case found == "":
-			found, foundInfo = candidate, info
+			found = candidate
+			foundInfo = info
 		case !os.SameFile(info, foundInfo):
 			return "", fmt.Errorf("the relative path can mean %s or %s", found, candidate)
 		}

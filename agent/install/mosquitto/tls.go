@@ -61,7 +61,8 @@ func (c *converter) convertTLS(l *listener) (certificatesNameUsers bool) {
 // convertCertificate converts the listener's own certificate, and returns the content of certfile. If the
 // gateway can't serve the listener's TLS, it closes the listener and returns nil.
 func (c *converter) convertCertificate(l *listener) []*x509.Certificate {
-	certFile, keyFile := l.find("certfile"), l.find("keyfile")
+	certFile := l.find("certfile")
+	keyFile := l.find("keyfile")
 	if d := l.find("psk_hint"); d != nil {
 		c.use(c.security(l), "psk_file")
 		c.close(l, d, "the gateway does not support pre-shared keys: give the clients certificates, or passwords over TLS, and remove this line")
@@ -243,7 +244,8 @@ func (c *converter) convertRevocations(l *listener, d *directive, cas []*x509.Ce
 // convertCiphers converts tls_version, ciphers and ciphers_tls1.3. The listener gets the versions and cipher
 // suites that both Mosquitto and the gateway allow.
 func (c *converter) convertCiphers(l *listener, leaf *x509.Certificate) {
-	hasTLS12, hasTLS13 := true, true
+	hasTLS12 := true
+	hasTLS13 := true
 	switch d := l.find("tls_version"); d.text() { // the minimum version, as of Mosquitto 2.0
 	case "", "tlsv1.2":
 	case "tlsv1.3":

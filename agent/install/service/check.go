@@ -63,7 +63,8 @@ func (s *Service) explainMosquitto(c *config.Config, errs []error) (all []error)
 			all = append(all, err)
 			continue
 		}
-		start.Hint, running = listen.MosquittoHint, cmp.Or(running, err)
+		start.Hint = listen.MosquittoHint
+		running = cmp.Or(running, err)
 	}
 	return append(all, cmp.Or(running, enabled))
 }
@@ -71,7 +72,8 @@ func (s *Service) explainMosquitto(c *config.Config, errs []error) (all []error)
 // checkFile returns an error if the service can't read a file.
 func (s *Service) checkFile(c *config.Config, f config.File) error {
 	path, _ := filepath.Abs(f.Path)
-	group, quoted := sys.GroupName(s.gid), sys.ShellQuote(path)
+	group := sys.GroupName(s.gid)
+	quoted := sys.ShellQuote(path)
 	hint := fmt.Sprintf("`sudo install -g %s -m 640 %s %s/`, and name this copy", group, quoted, s.Dir)
 	problem := s.unreachableReason(path)
 	if problem == "" && sys.CheckRead(path) != nil {

@@ -79,7 +79,10 @@ func readEnvironmentFile(path string) (assignments []string, err error) {
 	}
 	text, err := os.ReadFile(path)
 	for _, m := range fileAssignment.FindAllStringSubmatch(string(text), -1) {
-		name, singleQuoted, doubleQuoted, bare := m[1], m[2], m[3], strings.TrimSpace(m[4])
+		name := m[1]
+		singleQuoted := m[2]
+		doubleQuoted := m[3]
+		bare := strings.TrimSpace(m[4])
 		assignments = append(assignments, name+"="+singleQuoted+quotedEscape.ReplaceAllString(doubleQuoted, "$1")+bareEscape.ReplaceAllString(bare, "$1"))
 	}
 	return assignments, err

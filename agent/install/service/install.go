@@ -281,7 +281,9 @@ func (s *Service) writeFiles(dir *os.Root, files []savedFile) error {
 	}
 	for _, f := range slices.SortedStableFunc(slices.Values(files), func(a, b savedFile) int { return rank(a) - rank(b) }) {
 		if f.UID != 0 { // backed up when the service user still owned the files
-			f.UID, f.GID, f.Mode = 0, s.gid, fileMode
+			f.UID = 0
+			f.GID = s.gid
+			f.Mode = fileMode
 		}
 		if err := f.write(dir); err != nil {
 			return fmt.Errorf("%s: %w", dir.Name(), err)

@@ -112,7 +112,8 @@ func (m *merger) addOwnUsers(users []byte) []byte {
 	for line := range bytes.Lines(plain(own)) {
 		user, _, isUser := bytes.Cut(line, []byte(":"))
 		if isUser && !bytes.Contains(slices.Concat([]byte("\n"), users), slices.Concat([]byte("\n"), user, []byte(":"))) {
-			users, added = append(users, line...), append(added, string(user))
+			users = append(users, line...)
+			added = append(added, string(user))
 		}
 	}
 	if len(added) > 0 {
@@ -184,7 +185,8 @@ func (i *imported) isLocal(broker string) bool {
 	if err != nil {
 		return false
 	}
-	host, port := u.Hostname(), cmp.Or(u.Port(), map[string]string{"mqtt": "1883", "mqtts": "8883"}[u.Scheme])
+	host := u.Hostname()
+	port := cmp.Or(u.Port(), map[string]string{"mqtt": "1883", "mqtts": "8883"}[u.Scheme])
 	name, _ := os.Hostname()
 	own, _ := net.InterfaceAddrs()
 	isOwn := slices.Contains([]string{"localhost", name, name + ".local"}, host) || net.ParseIP(host).IsLoopback() ||
@@ -224,7 +226,8 @@ func removeEntries(text []byte, key string, removed func(entry) bool) ([]byte, e
 	if err != nil {
 		return nil, err
 	}
-	entries, n := lists[key], -1
+	entries := lists[key]
+	n := -1
 	isInline := slices.ContainsFunc(all, func(s statement) bool { return s.path == key && s.table != key })
 	if isInline && slices.ContainsFunc(entries, func(e entry) bool { return !removed(e) }) {
 		return nil, fmt.Errorf("can't change %s: write each of its entries as a table with the header [[%s]]", key, key)

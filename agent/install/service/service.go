@@ -173,7 +173,8 @@ func (s *Service) State(unit string) (state State) {
 		key, value, _ := strings.Cut(line, "=")
 		values[key] = value
 	}
-	state.Active, state.Reason = values["ActiveState"], strings.ReplaceAll(values["StatusText"], process.StatusLineBreak, "\n")
+	state.Active = values["ActiveState"]
+	state.Reason = strings.ReplaceAll(values["StatusText"], process.StatusLineBreak, "\n")
 	state.Exited = state.Active == "failed" || values["SubState"] == "auto-restart"
 	state.PID, _ = strconv.Atoi(values["MainPID"])
 	return state
@@ -227,7 +228,8 @@ func (s *Service) Stop() error {
 func (s *Service) await(ctx context.Context, siteTimeout time.Duration) error {
 	c, _ := s.Load() // the gateway reports any errors
 	socket, _ := c.SocketPath()
-	start, responded := time.Now(), time.Time{}
+	start := time.Now()
+	responded := time.Time{}
 	for {
 		switch state := s.State(Unit); {
 		case state.Active == "active":

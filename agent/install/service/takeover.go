@@ -180,7 +180,10 @@ func (t *takeover) plan() error {
 		active := t.s.State(Unit).Active == "active"
 		t.record = takeoverRecord{imported: m.imported, Text: m.files[config.MainFile], WasRunning: active, Replaces: t.record.IsUndone, Topics: t.record.Topics,
 			RestoresAll: active || !m.old.IsSite() && m.old.Uplink.Upstream() == config.UpstreamNone}
-		change.Files, t.change, t.Notes, t.Steps = m.files, &change, m.notes, m.steps
+		change.Files = m.files
+		t.change = &change
+		t.Notes = m.notes
+		t.Steps = m.steps
 	}
 	if t.config, err = t.s.Validate(change); err != nil || t.change == nil {
 		return err
@@ -348,7 +351,8 @@ func (t *takeover) stopMosquitto(stops bool) error {
 // makeSeed builds the seed from the database. The seed also deletes messages from an earlier takeover that
 // Mosquitto has since deleted, unless Mosquitto has no persistence and may simply have lost them.
 func (t *takeover) makeSeed() (err error) {
-	messages, has := slices.Clone(t.database.Retained), map[string]bool{}
+	messages := slices.Clone(t.database.Retained)
+	has := map[string]bool{}
 	for _, m := range messages {
 		has[string(m.Topic)] = true
 	}
@@ -377,7 +381,8 @@ func (t *takeover) writeSeed() error {
 	if t.change != nil {
 		t.undo = append(t.undo, func() error { return t.s.removeData(t.seedPath()) })
 	}
-	t.seed.Replaces, t.record.Seeded = t.record.Replaces, true
+	t.seed.Replaces = t.record.Replaces
+	t.record.Seeded = true
 	for _, m := range t.database.Retained {
 		t.record.Topics = append(t.record.Topics, string(m.Topic))
 	}

@@ -26,11 +26,13 @@ func statements(text []byte) (all []statement, err error) {
 	table := ""
 	for parser.NextExpression() {
 		n := parser.Expression()
-		at, path := n.Raw.Offset, ""
+		at := n.Raw.Offset
+		path := ""
 		if n.Kind != unstable.Comment {
 			var parts []string
 			for keys := n.Key(); keys.Next(); {
-				at, parts = keys.Node().Raw.Offset, append(parts, string(keys.Node().Data))
+				at = keys.Node().Raw.Offset
+				parts = append(parts, string(keys.Node().Data))
 			}
 			if path = strings.Join(parts, "."); n.Kind == unstable.KeyValue {
 				path = strings.TrimPrefix(table+"."+path, ".")
@@ -43,7 +45,8 @@ func statements(text []byte) (all []statement, err error) {
 	next := len(text)
 	for i := range slices.Backward(all) {
 		last := len(bytes.TrimRight(text[:next], " \t\r\n"))
-		all[i].end, next = last+bytes.IndexByte(text[last:], '\n')+1, all[i].begin
+		all[i].end = last + bytes.IndexByte(text[last:], '\n') + 1
+		next = all[i].begin
 	}
 	return all, parser.Error()
 }
@@ -67,14 +70,17 @@ func Set(text []byte, key string, value any) ([]byte, error) {
 		return nil, fmt.Errorf("can't set %s: %w", key, err)
 	}
 	table := key[:max(0, strings.LastIndexByte(key, '.'))]
-	place, header := statement{table: table, begin: len(text), end: len(text)}, "\n["+table+"]\n"
+	place := statement{table: table, begin: len(text), end: len(text)}
+	header := "\n[" + table + "]\n"
 	for _, s := range all {
 		if s.path == key {
-			place, header = s, ""
+			place = s
+			header = ""
 			break
 		}
 		if isIn(s.path, table) && (s.table == "" || isIn(table, s.table)) { // the table's header or one of its options
-			place, header = statement{table: s.table, begin: s.end, end: s.end}, ""
+			place = statement{table: s.table, begin: s.end, end: s.end}
+			header = ""
 		}
 	}
 	line := header + strings.TrimPrefix(key, place.table+".") + " = " + format(value) + "\n"
@@ -107,7 +113,8 @@ func removeIf(text []byte, removed func(statement) bool) (rest []byte, err error
 		if s.path == s.table && bytes.HasSuffix(text[:s.begin], []byte("\n\n")) { // also remove the blank line above a header
 			s.begin--
 		}
-		rest, from = append(rest, text[from:s.begin]...), s.end
+		rest = append(rest, text[from:s.begin]...)
+		from = s.end
 	}
 	return append(rest, text[from:]...), nil
 }

@@ -20,7 +20,8 @@ type unit map[string][]string
 // readUnit reads a unit and its drop-ins directly from their files, so it works without a running systemd. A
 // missing unit is empty.
 func readUnit(root, name string) (unit, error) {
-	main, dropIns := "", map[string]string{}
+	main := ""
+	dropIns := map[string]string{}
 	for _, dir := range unitDirs {
 		path := filepath.Join(root, dir, name)
 		if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() {

@@ -114,7 +114,8 @@ func (ch *Change) Prepare(ctx context.Context) error {
 	if errs := slices.DeleteFunc(v.Errors, func(e *configdata.Error) bool { return e == nil }); len(errs) > 0 {
 		return ch.invalid(next, errs)
 	}
-	ch.Next, ch.SideEffects = next, v.SideEffects
+	ch.Next = next
+	ch.SideEffects = v.SideEffects
 	return nil
 }
 

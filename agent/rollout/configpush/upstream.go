@@ -21,7 +21,8 @@ import (
 // The revision is a Unix time. UpstreamCommand waits up to a second for that time, so that the next change
 // gets a higher one.
 func UpstreamCommand(ctx context.Context, o *siteconfig.ChangeRequest, site string, by *operator.Key, siteKey sitekey.Key) (*sender.Command, error) {
-	o.Site, o.Revision = site, time.Now().Unix()+1
+	o.Site = site
+	o.Revision = time.Now().Unix() + 1
 	if err := retry.Sleep(ctx, time.Until(time.Unix(o.Revision, 0))); err != nil {
 		return nil, err
 	}

@@ -61,7 +61,8 @@ func Find(ctx context.Context, file string, hooks Hooks) (*Gateway, error) {
 	g := &Gateway{hooks: hooks, File: filepath.Join(filepath.Dir(file), config.MainFile)}
 	s, err := service.Find()
 	if absolute, _ := filepath.Abs(file); err == nil && (file == "" || absolute == s.ConfigFile()) {
-		g.Service, g.File = s, s.ConfigFile()
+		g.Service = s
+		g.File = s.ConfigFile()
 	} else if err != nil && !errors.Is(err, service.ErrNoPackage) {
 		return nil, err
 	}
@@ -82,7 +83,8 @@ func Find(ctx context.Context, file string, hooks Hooks) (*Gateway, error) {
 		}
 	}
 	if err := g.InData(&g.before, func() error {
-		g.name, g.storedID = datadir.Name(&g.before.Gateway), storedSiteID(&g.before)
+		g.name = datadir.Name(&g.before.Gateway)
+		g.storedID = storedSiteID(&g.before)
 		return nil
 	}); err != nil {
 		return nil, err

@@ -107,7 +107,9 @@ func (j *Join) nameFor(written string, taken map[string][]byte) (name string, sa
 
 // keepLocalOptions moves this gateway's per-gateway options from its current cistern.toml to the overlay in files.
 func (j *Join) keepLocalOptions(files map[string][]byte) (err error) {
-	own, shared, overlay := config.PerGatewayOptions(j.read(config.MainFile)), config.PerGatewayOptions(files[config.MainFile]), config.PerGatewayOptions(j.overlay(files))
+	own := config.PerGatewayOptions(j.read(config.MainFile))
+	shared := config.PerGatewayOptions(files[config.MainFile])
+	overlay := config.PerGatewayOptions(j.overlay(files))
 	for _, key := range slices.Sorted(maps.Keys(own)) {
 		value := own[key]
 		covered := reflect.DeepEqual(value, shared[key]) || j.isDefault(key, value)

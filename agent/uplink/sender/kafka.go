@@ -50,7 +50,8 @@ func Open(c *config.Config) (*Sender, error) {
 	if err != nil {
 		return nil, err
 	}
-	site, down := c.Gateway.Site, config.Downlink{Topic: cmp.Or(c.Downlink.Topic, config.DefaultCommandTopic)}
+	site := c.Gateway.Site
+	down := config.Downlink{Topic: cmp.Or(c.Downlink.Topic, config.DefaultCommandTopic)}
 	return &Sender{config: client, client: kafka.New(client), site: site, commands: down.TopicOf(site),
 		receipts: kafkasink.TopicName(c.Uplink.Kafka.Topic, site, metadata.ReceiptsStream), next: map[int32]int64{}}, nil
 }
@@ -92,7 +93,8 @@ func withRetry(ctx context.Context, retriable func(error) bool, f func() error) 
 
 // Watch selects the command whose receipts Receipt returns. Call it before Send.
 func (s *Sender) Watch(ctx context.Context, id string) error {
-	s.id, s.found = id, nil
+	s.id = id
+	s.found = nil
 	err := withRetry(ctx, isTransient, func() error {
 		partitions, err := s.topicPartitions(ctx, s.receipts)
 		for i := 0; i < len(partitions) && err == nil; i++ {
@@ -192,7 +194,8 @@ func (s *Sender) Receipt(ctx context.Context) (r downlink.Receipt, err error) {
 			lastErr = err
 		}
 	}
-	r, s.found = s.found[0], s.found[1:]
+	r = s.found[0]
+	s.found = s.found[1:]
 	return r, nil
 }
 
@@ -244,7 +247,8 @@ func (s *Sender) readBatches(rest []byte) (next int64) {
 		if err != nil {
 			return next
 		}
-		next, rest = h.NextOffset(), after
+		next = h.NextOffset()
+		rest = after
 		for record, err := range batch.Records(encoded, batch.MaxDecodedBytes) {
 			if err != nil || string(record.Key) != downlink.ReceiptKey(s.site, s.id) {
 				continue

@@ -65,7 +65,8 @@ type parser struct {
 func parse(path string, text []byte) (*rules, error) {
 	p := parser{rules: rules{users: map[string][]rule{}}}
 	var first error
-	n, invalid := 0, 0
+	n := 0
+	invalid := 0
 	for line := range strings.Lines(string(text)) {
 		n++
 		line = strings.Trim(line, whitespace)
@@ -87,7 +88,8 @@ func (p *parser) add(line string) error {
 	word, rest := cutWord(line)
 	switch word {
 	case "user":
-		p.user, p.skipped = rest, rest == ""
+		p.user = rest
+		p.skipped = rest == ""
 		if p.skipped {
 			return errors.New("the user name is missing")
 		}
@@ -161,7 +163,8 @@ func (r *rules) forClient(user, client string) *clientRules {
 	if len(r.patterns) > 0 && !strings.ContainsAny(user+client, "+#") { // names with wildcards would match other clients' topics
 		names := strings.NewReplacer("%c", client, "%u", user)
 		for _, p := range r.patterns {
-			byClient, byUser := strings.Contains(p.filter, "%c"), strings.Contains(p.filter, "%u")
+			byClient := strings.Contains(p.filter, "%c")
+			byUser := strings.Contains(p.filter, "%u")
 			// Clients choose their own IDs. With the ID "a/b", a client would gain access to topics that
 			// belong to the client "a". Kafka clients have no ID.
 			unusableID := client == "" || strings.Contains(client, "/")
@@ -206,6 +209,7 @@ func covers(wide, narrow string) bool {
 		case !moreWide:
 			return false
 		}
-		wide, narrow = restWide, restNarrow
+		wide = restWide
+		narrow = restNarrow
 	}
 }

@@ -141,7 +141,8 @@ func (c Client) Load() (*tls.Config, error) {
 // CheckNameWith replaces the server name check in config with expected. The certificate chain is still
 // verified. The handshake fails with a [*tls.CertificateVerificationError] if either check fails.
 func CheckNameWith(config *tls.Config, expected func(leaf *x509.Certificate) bool) {
-	roots, next := config.RootCAs, config.VerifyConnection
+	roots := config.RootCAs
+	next := config.VerifyConnection
 	config.InsecureSkipVerify = true // crypto/tls has no way to skip only the name check
 	config.VerifyConnection = func(s tls.ConnectionState) error {
 		leaf := s.PeerCertificates[0] // never empty on a client

@@ -165,7 +165,8 @@ func (s Server) load(previous serverState) (serverState, error) {
 	if l.trust.roots.Equal(previous.trust.roots) {
 		l.trust.roots = previous.trust.roots // Peer.Check compares the pointers
 	}
-	c.ClientCAs, c.ClientAuth = l.trust.roots, tls.RequireAnyClientCert // verified by VerifyConnection below
+	c.ClientCAs = l.trust.roots
+	c.ClientAuth = tls.RequireAnyClientCert // verified by VerifyConnection below
 	if s.ClientCertificate == Optional {
 		c.ClientAuth = tls.RequestClientCert
 	}

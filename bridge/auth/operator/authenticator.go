@@ -85,7 +85,8 @@ func (a *Authenticator) Identify(c tls.ConnectionState) string {
 	default:
 		return "gateway " + name
 	}
-	client, known := PublicKey{key: [ed25519.PublicKeySize]byte(sitekey.PeerKey(c))}, a.Keys
+	client := PublicKey{key: [ed25519.PublicKeySize]byte(sitekey.PeerKey(c))}
+	known := a.Keys
 	if len(known) == 0 {
 		text, _ := os.ReadFile(a.File) // if the file cannot be read, no key is known
 		known, _ = ParseAll([]string{string(text)})

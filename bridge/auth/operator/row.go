@@ -79,7 +79,8 @@ func (k PublicKeys) Open(location Row, sealed []byte) (Row, PublicKey, error) {
 	if !ok {
 		return Row{}, PublicKey{}, ErrSignature
 	}
-	location.Revision, location.Value = revision, value
+	location.Revision = revision
+	location.Value = value
 	signer, err := k.Verify(rowContext, location.message(), signature)
 	if err != nil {
 		return Row{}, PublicKey{}, err

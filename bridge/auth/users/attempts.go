@@ -126,12 +126,14 @@ func (q *attemptQueue) start() {
 // next removes the next check from the queue and returns it. If that check's address has failed attempts,
 // next returns nil as long as another check is running.
 func (q *attemptQueue) next() *attempt {
-	best, least := -1, [2]int{}
+	best := -1
+	least := [2]int{}
 	for i, c := range q.queued {
 		n := [2]int{q.failures[c.from], q.failures[origin{address: c.from.address}]}
 		fewerFailures := n[0] < least[0] || n[0] == least[0] && n[1] < least[1]
 		if best < 0 || fewerFailures {
-			best, least = i, n
+			best = i
+			least = n
 		}
 	}
 	if best < 0 || least[1] > 0 && q.running > 0 {

@@ -101,7 +101,8 @@ func (f *File) add(text string) (l badLine) {
 		return l
 	}
 	if _, twice := f.users[name]; twice {
-		l.text, l.err = "", fmt.Errorf("%q has several lines; the last one is used", name)
+		l.text = ""
+		l.err = fmt.Errorf("%q has several lines; the last one is used", name)
 	} else if len(f.users) >= maxUsers {
 		l.err = fmt.Errorf("%q is one user too many; at most %d are allowed", name, maxUsers)
 		return l

@@ -137,7 +137,8 @@ func parseHash(text string) (h hash, err error) {
 	default:
 		return h, errFormat
 	}
-	h.text, h.sum = text, sum
+	h.text = text
+	h.sum = sum
 	return h, nil
 }
 

@@ -67,7 +67,8 @@ type inputs struct {
 // CarryOver saves the users of a standalone gateway that is joining a site, before its logs are orphaned. The
 // [Store] later adds those that the site does not already have. Errors come from the file system.
 func CarryOver(store *segstore.Store, data string) error {
-	path, rows := filepath.Join(data, carriedFile), map[string]string{}
+	path := filepath.Join(data, carriedFile)
+	rows := map[string]string{}
 	_ = atomicfile.ReadJSON(path, &rows) // exists only if an earlier startup was interrupted
 	for name, row := range table.New(table.Config{Name: userlist.Table, Store: store, MaxBytes: tableBytes, Choose: chooseRow(nil, "")}).Range("") {
 		rows[name] = string(row)
@@ -125,7 +126,8 @@ func (s *Store) refresh() {
 			hashes[name] = cmp.Or(hashes[name], userlist.Removed)
 		}
 	}
-	s.accepted, s.hashes = f, hashes
+	s.accepted = f
+	s.hashes = hashes
 	s.revision.Add(1)
 }
 
@@ -164,7 +166,8 @@ func (s *Store) nextRow(name string, row []byte) string {
 	if len(row) == 0 && s.carried[name] != "" {
 		return s.carried[name]
 	}
-	line, last := s.fileHashes()[name], s.lastImport()
+	line := s.fileHashes()[name]
+	last := s.lastImport()
 	hasChanged := last != nil && line != last[name]
 	mayWrite := len(row) == 0 || hasChanged && isImported(row)
 	if line == "" || !mayWrite {
@@ -187,7 +190,8 @@ func (s *Store) Run(ctx context.Context) error {
 	for failing := false; ; {
 		s.mu.Lock()
 		s.refresh()
-		content, hasCarried := s.accepted, len(s.carried) > 0
+		content := s.accepted
+		hasCarried := len(s.carried) > 0
 		s.mu.Unlock()
 		if content != done || hasCarried {
 			err := s.importInputs(ctx)
@@ -214,7 +218,8 @@ func (s *Store) importInputs(ctx context.Context) error {
 		return err
 	}
 	s.mu.Lock()
-	next, last := &snapshot{s.config.SiteID(), s.fileHashes()}, s.lastImport()
+	next := &snapshot{s.config.SiteID(), s.fileHashes()}
+	last := s.lastImport()
 	rows, conflicts := s.plan()
 	s.mu.Unlock()
 
@@ -240,7 +245,8 @@ func (s *Store) importInputs(ctx context.Context) error {
 		s.imported = next
 	}
 	if len(conflicts) > 0 {
-		s.conflicts, s.conflictsAt = conflicts, time.Now()
+		s.conflicts = conflicts
+		s.conflictsAt = time.Now()
 	}
 	return nil
 }
@@ -248,7 +254,8 @@ func (s *Store) importInputs(ctx context.Context) error {
 // plan returns the rows to write, and the users whose lines changed even though the file no longer controls
 // them. s.mu must be held.
 func (s *Store) plan() (rows []table.Change, conflicts []string) {
-	lines, last := s.fileHashes(), s.lastImport()
+	lines := s.fileHashes()
+	last := s.lastImport()
 	names := slices.Concat(slices.Collect(maps.Keys(lines)), slices.Collect(maps.Keys(s.carried)))
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {

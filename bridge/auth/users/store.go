@@ -294,7 +294,8 @@ func (s *Store) List(withHashes bool) *userlist.List {
 	for _, name := range slices.Compact(names) {
 		e := s.entry(name, s.latestRow(name, rows[name]))
 		if !withHashes {
-			e.Hash, e.Row = "", ""
+			e.Hash = ""
+			e.Row = ""
 		}
 		l.Users = append(l.Users, e)
 	}

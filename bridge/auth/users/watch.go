@@ -34,7 +34,8 @@ func (w *WatchedFile) current() (*File, error) {
 	if changed {
 		var f *File
 		if f, err = Open(w.path); err == nil {
-			w.file, w.readErr = f, nil
+			w.file = f
+			w.readErr = nil
 		}
 	}
 	if err != nil {

@@ -71,7 +71,8 @@ func (f *finder) findFirst(ctx context.Context, start, end int64) error {
 			return err
 		}
 	}
-	at.Next, at.InDoubtBelow = max(start, committed), end
+	at.Next = max(start, committed)
+	at.InDoubtBelow = end
 	if at.Next == start {
 		f.in.MoveTo(at)
 		return nil
@@ -176,13 +177,15 @@ func (f *finder) findUnknown(ctx context.Context, start, end int64, last downlin
 	}
 	f.known[f.partition] = history
 	at := downlink.Origin{Partition: f.partition, Next: start}
-	hasKnown, old := false, true
+	hasKnown := false
+	old := true
 	err = f.each(ctx, start, end, pollBytes, func(c *downlink.Command, isCommand bool) bool {
 		_, known := history.Later[c.Origin.Sum]
 		switch {
 		case !isCommand || !f.in.IsForSite(&c.Record):
 		case known:
-			at, hasKnown = c.Origin, true
+			at = c.Origin
+			hasKnown = true
 		case hasKnown:
 			return false
 		case old && c.Origin.Time < history.Oldest:

@@ -117,7 +117,8 @@ func (s *session) run(ctx context.Context) error {
 				return err
 			}
 			defer conn.Close()
-			conns[p.Leader], positions[p.Leader] = conn, map[int32]*position{}
+			conns[p.Leader] = conn
+			positions[p.Leader] = map[int32]*position{}
 		}
 		f := finder{session: s, conn: conns[p.Leader], leader: p.Leader, partition: int32(i)}
 		at := &position{endAt: time.Now()}
@@ -225,7 +226,8 @@ func (s *session) poll(ctx context.Context, conn *kafka.Conn, positions map[int3
 func updateEnds(fetched []kafka.FetchResult, positions map[int32]*position, t time.Time) {
 	for _, f := range fetched {
 		if at := positions[f.Partition]; at.next >= f.HighWatermark {
-			at.end, at.endAt = at.next, t
+			at.end = at.next
+			at.endAt = t
 		}
 	}
 }
@@ -239,7 +241,8 @@ func (s *session) store(ctx context.Context, fetched []kafka.FetchResult, positi
 		at := positions[f.Partition]
 		before := at.next
 		for c, isCommand := range records(&f, before) {
-			at.next, moved[f.Partition] = c.Origin.Next, c.Origin
+			at.next = c.Origin.Next
+			moved[f.Partition] = c.Origin
 			if c.Origin.Next > at.end {
 				c.NotBefore = at.endAt
 			}

@@ -165,7 +165,8 @@ func (s *brokerSender) dequeue() (batches []*producerBatch, size int) {
 	remaining := s.queue[:0]
 	full := false
 	for _, p := range s.queue {
-		to, bytes := topicPartition{p.batch.Topic, p.batch.Partition}, len(p.batch.Bytes)
+		to := topicPartition{p.batch.Topic, p.batch.Partition}
+		bytes := len(p.batch.Bytes)
 		if p.sender.isHalted() { // withdraw is about to remove it
 			remaining = append(remaining, p)
 			continue
@@ -204,7 +205,8 @@ func (s *brokerSender) produce(batches []*producerBatch) error {
 			options.WriteBy = by
 		}
 	}
-	previous, responded := s.lastDone, make(chan struct{})
+	previous := s.lastDone
+	responded := make(chan struct{})
 	s.lastDone = responded
 	if slices.ContainsFunc(batches, func(p *producerBatch) bool { return p.held }) {
 		options.BeforeLastByte = func() error { return s.awaitTurn(batches, previous) }

@@ -104,7 +104,8 @@ func (c *checker) probe(ctx context.Context, address string) (p probe) {
 	}
 	trace := &preflight.Trace{Section: "uplink.kafka", ViaProxy: c.needs.ViaProxy}
 	cfg := c.sink.cfg.Client
-	cfg.Dial, cfg.TLS = trace.Dial(cfg.Dial), trace.TLS(cfg.TLS)
+	cfg.Dial = trace.Dial(cfg.Dial)
+	cfg.TLS = trace.TLS(cfg.TLS)
 	client := kafka.New(cfg)
 	defer client.Close()
 	var err error
@@ -224,7 +225,8 @@ func (c *checker) requestFailed(subject string, err error, topic string) preflig
 		Fix: "check the link and the brokers' logs, and run the check again"}
 	info := requestInfo{topic: topic, blameIDs: c.choice.mode != ModeAtLeastOnce}
 	if a, ok := info.hint(err); ok {
-		f.Text, f.Fix = c.sink.expandHint(a.problem, info), c.sink.expandHint(a.fix, info)
+		f.Text = c.sink.expandHint(a.problem, info)
+		f.Fix = c.sink.expandHint(a.fix, info)
 	}
 	return f
 }
@@ -289,7 +291,8 @@ func (c *checker) guarantee() string {
 	var text string
 	order := "ordered per partition"
 	if c.needs.LiveFirst {
-		order, c.caveats = "not ordered", slices.Insert(c.caveats, 0, preflight.LiveFirst)
+		order = "not ordered"
+		c.caveats = slices.Insert(c.caveats, 0, preflight.LiveFirst)
 	}
 	switch {
 	case c.blocked:

@@ -61,7 +61,8 @@ func (c *checker) checkTopics(ctx context.Context) (findings []preflight.Finding
 		if !t.hasRecords {
 			continue
 		}
-		c.blocked, c.caveats = c.blocked || t.blocked, append(c.caveats, t.caveats...)
+		c.blocked = c.blocked || t.blocked
+		c.caveats = append(c.caveats, t.caveats...)
 		for _, records := range t.restamped {
 			c.restamped.Add(t.topic.Name, records)
 		}
@@ -160,10 +161,12 @@ func (t *topicCheck) denyAll() {
 func (t *topicCheck) checkPermissions(ctx context.Context, details *kafka.TopicDetails) {
 	var allowed, denied, unknown []string
 	for _, p := range t.needs {
-		isAllowed, known := details.Operations.Allows(p.op), details.Operations.IsKnown()
+		isAllowed := details.Operations.Allows(p.op)
+		known := details.Operations.IsKnown()
 		if !known && p == mayRead && details.HasLeaders() {
 			err := t.tryRead(ctx, details.Partitions[0].Leader)
-			isAllowed, known = err == nil, err == nil || errors.Is(err, kerr.TopicAuthorizationFailed)
+			isAllowed = err == nil
+			known = err == nil || errors.Is(err, kerr.TopicAuthorizationFailed)
 		}
 		switch {
 		case !known:
@@ -183,7 +186,8 @@ func (t *topicCheck) checkPermissions(ctx context.Context, details *kafka.TopicD
 	if len(denied) == 0 {
 		return
 	}
-	text, fix := "does not allow "+strings.Join(denied, " and "), t.allowCommand(denied...)
+	text := "does not allow " + strings.Join(denied, " and ")
+	fix := t.allowCommand(denied...)
 	if t.hasRecords && !slices.Contains(denied, mayWrite.name) {
 		t.add(preflight.Warning, text+", so the gateway uses the no-lookups fallback", fix)
 		t.caveats = append(t.caveats, noReadCaveat)

@@ -69,14 +69,18 @@ func (c *upstreamClock) isCurrent(h *batch.Header) bool {
 func (c *upstreamClock) set(ms int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.time, c.learnedAt, c.guess, c.verified = ms, time.Now(), 0, true
+	c.time = ms
+	c.learnedAt = time.Now()
+	c.guess = 0
+	c.verified = true
 }
 
 // observeArrival updates the clock from the arrival time of a post. Small differences are ignored, because the
 // response may have taken several seconds.
 func (c *upstreamClock) observeArrival(ms int64) {
 	c.mu.Lock()
-	c.arrival, c.arrivalAt = ms, time.Now()
+	c.arrival = ms
+	c.arrivalAt = time.Now()
 	c.mu.Unlock()
 	by, _ := c.ahead()
 	if by.Abs() >= time.Minute || c.local().Sub(time.UnixMilli(ms)).Abs() >= time.Minute {
@@ -113,7 +117,9 @@ func (c *upstreamClock) guessEarlier(previous time.Duration) {
 		c.guess = 0
 	}
 	c.guess = (c.guess + 1) % (maxGuessedHours + 1)
-	c.time, c.learnedAt, c.verified = c.local().Add(-time.Duration(c.guess)*time.Hour).UnixMilli(), time.Now(), false
+	c.time = c.local().Add(-time.Duration(c.guess) * time.Hour).UnixMilli()
+	c.learnedAt = time.Now()
+	c.verified = false
 }
 
 // brokerTime derives a broker's time, in Unix milliseconds, from the range of timestamps that it accepts. The
@@ -148,7 +154,8 @@ func reportedLimits(accepted kafka.TimeRange, maxAhead time.Duration) *drain.Tim
 
 // recordTimes records in p how the timestamps in its header h relate to the upstream's time.
 func (s *Sink) recordTimes(p *producerBatch, h *batch.Header) {
-	p.latest, p.current = h.MaxTimestamp, s.clock.isCurrent(h)
+	p.latest = h.MaxTimestamp
+	p.current = s.clock.isCurrent(h)
 	p.clockAhead, _ = s.clock.ahead()
 }
 

@@ -35,7 +35,8 @@ func (s *Sink) startDial(key connKey) *dial {
 	if d := s.dials[key]; d != nil {
 		return d
 	}
-	d, running := &dial{done: make(chan struct{})}, s.running
+	d := &dial{done: make(chan struct{})}
+	running := s.running
 	if running == nil {
 		d.err = kafka.ErrClosed
 		close(d.done)
@@ -70,7 +71,8 @@ func (s *Sink) redialInterrupted() {
 func (s *Sink) takeInterrupted() (keys []connKey) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	keys, s.interrupted = s.interrupted, nil
+	keys = s.interrupted
+	s.interrupted = nil
 	return keys
 }
 

@@ -75,7 +75,8 @@ func (s *Sink) withHint(err error, info requestInfo) error {
 	if !ok {
 		return err
 	}
-	problem, fix := s.expandHint(a.problem, info), s.expandHint(a.fix, info)
+	problem := s.expandHint(a.problem, info)
+	fix := s.expandHint(a.fix, info)
 	if errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.ClusterAuthorizationFailed) || errors.Is(err, kerr.GroupAuthorizationFailed) {
 		fix = s.cfg.Client.PermissionHint(fix)
 	}

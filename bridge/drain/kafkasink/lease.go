@@ -48,7 +48,8 @@ type oldRecords struct {
 func (p upstreamPartition) oldAge(ctx context.Context) time.Duration {
 	o := &p.sink.old
 	o.mu.Lock()
-	cluster, age := o.cluster, o.minAge
+	cluster := o.cluster
+	age := o.minAge
 	o.mu.Unlock()
 	if cluster == p.to.Cluster && age > 0 {
 		return age
@@ -60,7 +61,8 @@ func (p upstreamPartition) oldAge(ctx context.Context) time.Duration {
 	}
 	if err == nil {
 		o.mu.Lock()
-		o.cluster, o.minAge = p.to.Cluster, age
+		o.cluster = p.to.Cluster
+		o.minAge = age
 		o.mu.Unlock()
 	}
 	return age
@@ -205,7 +207,8 @@ func (r *groupRegister) Write(ctx context.Context, e lease.Entry) error {
 	if err != nil {
 		return err
 	}
-	r.at.Offset, r.at.Metadata = e.UpstreamOffset, string(text)
+	r.at.Offset = e.UpstreamOffset
+	r.at.Metadata = string(text)
 	err = r.sink.client.Commit(ctx, r.at)
 	r.hasWritten = r.hasWritten || err == nil
 	if err != nil && ctx.Err() != nil && e.Holder != "" {
@@ -246,7 +249,8 @@ func isBusy(err error) bool {
 
 // reportToLease wraps p.done so that it reports the result to the lease first.
 func (s *sender) reportToLease(p *producerBatch, h *batch.Header) {
-	next, done := h.NextOffset(), p.done
+	next := h.NextOffset()
+	done := p.done
 	p.done = func(upstreamOffset int64, err error) {
 		switch {
 		case !p.sent: // the lease counts only sent batches

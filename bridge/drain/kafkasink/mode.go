@@ -80,10 +80,12 @@ func selectMode(configured Mode, versions map[kmsg.Key]int16) choice {
 	switch {
 	case configured == ModeSequence:
 	case len(lacks) > 0:
-		c.mode, c.reason = ModeAtLeastOnce, c.tooOld+", each with the same cistern.id"
+		c.mode = ModeAtLeastOnce
+		c.reason = c.tooOld + ", each with the same cistern.id"
 		return c
 	default:
-		c.mode, c.reason = ModeSequence, "the brokers support idempotent producers"
+		c.mode = ModeSequence
+		c.reason = "the brokers support idempotent producers"
 	}
 	if c.tooOld != "" {
 		c.reason += "; " + c.tooOld

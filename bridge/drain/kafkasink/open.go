@@ -56,7 +56,8 @@ func (p upstreamPartition) open(ctx context.Context, local metadata.PartitionID,
 	}
 	newSender := &sender{sink: p.sink, broker: broker, mode: mode, to: p.to, id: -1}
 	if mode == ModeSequence && !p.sink.topics.replacesTimes(p.to.Topic) {
-		newSender.remembers, newSender.old = up.ProducerExpiry, opening.Old
+		newSender.remembers = up.ProducerExpiry
+		newSender.old = opening.Old
 	}
 	previous := c.Target
 	if newSender.old {
@@ -71,7 +72,8 @@ func (p upstreamPartition) open(ctx context.Context, local metadata.PartitionID,
 		p.sink.fallbacks.Clear(drain.NoLookups, previous.Topic)
 	}
 	if mode == ModeSequence {
-		newSender.id, newSender.epoch = c.Producer, c.ProducerEpoch
+		newSender.id = c.Producer
+		newSender.epoch = c.ProducerEpoch
 	}
 	if c.Anchored {
 		newSender.ackedEnd = c.UpstreamOffset

@@ -54,7 +54,9 @@ func (p upstreamPartition) Producers(ctx context.Context) ([]drain.ProducerState
 }
 
 func (p upstreamPartition) Bounds(ctx context.Context) (b drain.Bounds, err error) {
-	client, topic, partition := p.sink.client, p.to.Topic, p.to.Partition
+	client := p.sink.client
+	topic := p.to.Topic
+	partition := p.to.Partition
 	var startErr, endErr error
 	var requests sync.WaitGroup
 	requests.Go(func() { b.LogStart, startErr = client.Offset(ctx, p.leader, topic, partition, kafka.Earliest) })

@@ -110,7 +110,8 @@ func (s *sender) Traits() drain.Traits {
 	t := s.sink.topics.traits(s.to.Topic, version)
 	t.ClockAhead, _ = s.sink.clock.ahead()
 	t.ProducerExpiry = s.remembers
-	t.Serial, t.PreferredBytes = s.isSerial(), s.broker.window.preferredBytes(s.isSerial())
+	t.Serial = s.isSerial()
+	t.PreferredBytes = s.broker.window.preferredBytes(s.isSerial())
 	t.Unnumbered = s.mode == ModeAtLeastOnce
 	return t
 }
@@ -186,7 +187,8 @@ func (p *producerBatch) isDuplicate(r kafka.ProduceResult) bool {
 
 // rejectionError returns the error for a rejected batch, and updates the topic's state accordingly.
 func (p *producerBatch) rejectionError(r kafka.ProduceResult) error {
-	sink, topic := p.sender.sink, p.sender.to.Topic
+	sink := p.sender.sink
+	topic := p.sender.to.Topic
 	if mayBeCodecError(r.Err) {
 		if h, err := batch.ParseHeader(p.batch.Bytes); err == nil && sink.topics.markCodecRejected(topic, h.Codec()) {
 			return &drain.Error{Kind: drain.Recode, Reason: kafka.Code(r.Err), Err: r.Err}
@@ -205,7 +207,8 @@ func (p *producerBatch) rejectionError(r kafka.ProduceResult) error {
 	case drain.Retry:
 		sink.topics.setStale(topic)
 	case drain.Rejected:
-		e.Records, e.TimeLimits = p.invalidRange(r.Invalid), timeLimits
+		e.Records = p.invalidRange(r.Invalid)
+		e.TimeLimits = timeLimits
 		sink.topics.invalidateConfig(topic)
 		sink.uplink.RetryNow()
 	}

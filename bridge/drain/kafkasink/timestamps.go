@@ -123,7 +123,8 @@ func (s *Sink) initialLimits(name string, id topicIdentity) topicLimits {
 	}
 	var saved savedAge
 	if msgpack.Unmarshal(s.cfg.State.Get(savedAgeKey(name)), &saved) == nil && saved.Topic == id {
-		limits.config.MaxAge, limits.config.AgeSetting = saved.MaxAge, saved.Setting
+		limits.config.MaxAge = saved.MaxAge
+		limits.config.AgeSetting = saved.Setting
 	}
 	return limits
 }
@@ -163,7 +164,8 @@ func (s *Sink) applyCreatedConfig(state *topicState, name string, id topicIdenti
 	limits := &state.limits
 	needed := hasRetention && limits.topic == id && !limits.reported
 	if needed {
-		limits.config.MaxAge, limits.config.AgeSetting = config.MaxAge, config.AgeSetting
+		limits.config.MaxAge = config.MaxAge
+		limits.config.AgeSetting = config.AgeSetting
 	}
 	s.topics.mu.Unlock()
 	if needed {

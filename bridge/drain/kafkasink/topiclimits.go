@@ -53,14 +53,17 @@ func (t *topics) traits(name string, version int16) (traits drain.Traits) {
 	state := t.state(name)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	limits, now := &state.limits, time.Now()
+	limits := &state.limits
+	now := time.Now()
 	traits.MaxBytes = int(min(limits.config.MaxBatchBytes, math.MaxInt32))
 	traits.Times = timesOf(limits.config)
 	if !limits.hasBatch && !limits.reported { // the topic may keep timestamps after all, and delete old records
-		traits.Times.MaxAge, traits.Times.Setting = limits.config.MaxAge, ""
+		traits.Times.MaxAge = limits.config.MaxAge
+		traits.Times.Setting = ""
 	}
 	if limits.replaced { // the age limit stays in force until the config confirms the change
-		traits.Times.Replaced, traits.Times.Setting = true, timestampType
+		traits.Times.Replaced = true
+		traits.Times.Setting = timestampType
 	}
 	switch {
 	case now.Before(limits.plainUntil):
@@ -120,7 +123,8 @@ func (t *topics) markTimesRejected(name string) kafka.TopicConfig {
 	state := t.state(name)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	state.limits.config.LogAppendTime, state.limits.replaced = false, false
+	state.limits.config.LogAppendTime = false
+	state.limits.replaced = false
 	return state.limits.config
 }
 
@@ -129,10 +133,12 @@ func (t *topics) markCodecRejected(name string, rejected metadata.Codec) bool {
 	state := t.state(name)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	limits, until := &state.limits, time.Now().Add(codecBackoff)
+	limits := &state.limits
+	until := time.Now().Add(codecBackoff)
 	switch rejected {
 	case metadata.CodecNone:
-		limits.gzipUntil, limits.plainUntil = time.Time{}, time.Time{}
+		limits.gzipUntil = time.Time{}
+		limits.plainUntil = time.Time{}
 		return false
 	case metadata.CodecGzip:
 		limits.plainUntil = until
@@ -203,9 +209,12 @@ func (s *Sink) readConfigs(ctx context.Context, cluster *kafka.Cluster) {
 	now := time.Now()
 	for _, name := range names {
 		limits := &s.topics.states[name].limits
-		limits.read, limits.due = now, now.Add(delay)
+		limits.read = now
+		limits.due = now.Add(delay)
 		if config, ok := configs[name]; ok {
-			limits.config, limits.reported, limits.replaced = config, true, false
+			limits.config = config
+			limits.reported = true
+			limits.replaced = false
 		}
 	}
 }

@@ -20,7 +20,9 @@ func (u *uplink) markUp(c *kafka.Cluster) {
 	chosen := u.chosen.Load()
 	u.Up(c, func(status *status.Uplink) {
 		status.ClusterID = c.ID
-		status.Mode, status.ModeReason, status.TooOld = chosen.mode.String(), chosen.reason, chosen.tooOld
+		status.Mode = chosen.mode.String()
+		status.ModeReason = chosen.reason
+		status.TooOld = chosen.tooOld
 		status.Brokers = nil
 		for _, b := range c.Brokers {
 			status.Brokers = append(status.Brokers, b.Addr)

@@ -111,7 +111,8 @@ func (w *window) sent(bytes int) (r sentRequest, extra time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	r = sentRequest{bytes: bytes, at: time.Now(), ahead: w.bytesInFlight}
-	w.requests, w.bytesInFlight = w.requests+1, w.bytesInFlight+bytes
+	w.requests = w.requests + 1
+	w.bytesInFlight = w.bytesInFlight + bytes
 	if bytes <= w.size {
 		return r, 0
 	}
@@ -122,7 +123,8 @@ func (w *window) sent(bytes int) (r sentRequest, extra time.Duration) {
 func (w *window) completed(r sentRequest) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.requests, w.bytesInFlight = w.requests-1, w.bytesInFlight-r.bytes
+	w.requests = w.requests - 1
+	w.bytesInFlight = w.bytesInFlight - r.bytes
 	took := max(time.Since(r.at), 1)
 	if w.fastest == 0 || took < w.fastest {
 		w.fastest = took
@@ -172,7 +174,8 @@ func (w *window) mayGrow(r sentRequest, took time.Duration) bool {
 func (w *window) lost(r sentRequest) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.requests, w.bytesInFlight = w.requests-1, w.bytesInFlight-r.bytes
+	w.requests = w.requests - 1
+	w.bytesInFlight = w.bytesInFlight - r.bytes
 }
 
 // closed resets the measured rate, because the next connection may take a different route. After a timeout the window
@@ -200,6 +203,7 @@ func (w *window) opened(roundTrip time.Duration) {
 func (w *window) resize(size int) {
 	size = min(max(size, w.min), w.max)
 	if size != w.size {
-		w.size, w.resized = size, time.Now()
+		w.size = size
+		w.resized = time.Now()
 	}
 }

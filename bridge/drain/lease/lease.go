@@ -119,7 +119,8 @@ func (l *Lease) Acked(m Mark) {
 	defer l.mu.Unlock()
 	l.inFlight--
 	if m.UpstreamOffset < 0 { // the upstream does not report the offset of a duplicate batch
-		m.UpstreamOffset, m.Anchored = l.entry.UpstreamOffset, l.entry.Anchored
+		m.UpstreamOffset = l.entry.UpstreamOffset
+		m.Anchored = l.entry.Anchored
 	}
 	l.entry.Mark = m
 }
@@ -152,7 +153,8 @@ func (l *Lease) Inherited() Entry {
 func (l *Lease) Save(ctx context.Context, m Mark) error {
 	l.mu.Lock()
 	movedBack := m.Position < l.entry.Position
-	l.entry.Mark, l.inherited = m, nil
+	l.entry.Mark = m
+	l.inherited = nil
 	l.mu.Unlock()
 	if !movedBack {
 		return nil
@@ -177,7 +179,9 @@ func (l *Lease) Watch(lost func()) {
 func (l *Lease) Leave() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.used, l.unusedSince, l.onLost = false, time.Now(), nil
+	l.used = false
+	l.unusedSince = time.Now()
+	l.onLost = nil
 }
 
 // renew writes the entry. It returns an error if the lease expires before the response arrives, because
@@ -188,7 +192,8 @@ func (l *Lease) renew(ctx context.Context) error {
 	began := time.Now()
 	l.mu.Lock()
 	l.entry.Count++
-	e, deadline := l.entry, l.until()
+	e := l.entry
+	deadline := l.until()
 	l.mu.Unlock()
 	ctx, cancel := context.WithDeadlineCause(ctx, deadline, errLost)
 	defer cancel()
@@ -256,7 +261,9 @@ func (l *Lease) release(ctx context.Context) error {
 	e := l.entry
 	l.lateUntil = time.Now().Add(TakeoverTime) // if the write fails, this gateway waits like any other
 	l.mu.Unlock()
-	e.Holder, e.Count, e.Resumable = "", e.Count+1, false
+	e.Holder = ""
+	e.Count = e.Count + 1
+	e.Resumable = false
 	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
 	return l.register.Write(ctx, e)

@@ -116,7 +116,8 @@ func (l *Leases) acquire(ctx context.Context, r Register, previous string, past 
 			return nil, err
 		}
 		if past.since.IsZero() || e != past.seen {
-			past.seen, past.since = e, time.Now()
+			past.seen = e
+			past.since = time.Now()
 		}
 		inherited, isOwn := past.abandoned.reclaim(e, began)
 		predatesStart := e.Holder == previous && past.abandoned == nil
@@ -129,7 +130,9 @@ func (l *Leases) acquire(ctx context.Context, r Register, previous string, past 
 			case e.Resumable && !isFree:
 				settleTime = displaceTime
 			}
-			e.Holder, e.Count, e.Resumable = rand.Text(), e.Count+1, isOwn
+			e.Holder = rand.Text()
+			e.Count = e.Count + 1
+			e.Resumable = isOwn
 			lease := &Lease{register: r, writing: make(chan struct{}, 1), entry: e, inherited: &inherited}
 			past.abandoned = lease // unless the claim succeeds
 			if won, err := lease.claim(ctx, began, settleTime); won || err != nil {

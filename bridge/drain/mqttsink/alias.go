@@ -85,7 +85,8 @@ func (a *aliases) assign(topic []byte) *alias {
 		al = &alias{number: uint32(len(a.all) + 1)}
 		a.all = append(a.all, al)
 	} else {
-		al, a.hand = a.all[a.hand], (a.hand+1)%a.max
+		al = a.all[a.hand]
+		a.hand = (a.hand + 1) % a.max
 		if al.state == aliasPending || a.sent-al.used < aliasIdle {
 			return nil
 		}
@@ -94,7 +95,8 @@ func (a *aliases) assign(topic []byte) *alias {
 	if a.byTopic == nil {
 		a.byTopic = map[string]*alias{}
 	}
-	al.topic, al.state = string(topic), aliasUndefined
+	al.topic = string(topic)
+	al.state = aliasUndefined
 	a.byTopic[al.topic] = al
 	return al
 }

@@ -15,7 +15,8 @@ func (s *Sink) awaited() (a status.PendingResponse) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, f := range c.inflight {
-		a.Since, a.Transfer = c.progress, max(a.Transfer, drain.TransferTime(int(f.credit.bytes), 0))
+		a.Since = c.progress
+		a.Transfer = max(a.Transfer, drain.TransferTime(int(f.credit.bytes), 0))
 	}
 	return a
 }

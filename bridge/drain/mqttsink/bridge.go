@@ -269,7 +269,8 @@ func (b *Bridge) packetFor(c *conn, m *record.Message) (p *packet.Publish, topic
 		return nil, topic
 	}
 	p = new(m.Publish(time.Now()))
-	p.Topic, p.QoS = []byte(topic), min(byte(rule.QoS), m.QoS, c.qos)
+	p.Topic = []byte(topic)
+	p.QoS = min(byte(rule.QoS), m.QoS, c.qos)
 	b.sink.cfg.Origin.Mark(p)
 	return p, topic
 }

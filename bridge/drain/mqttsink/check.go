@@ -36,7 +36,8 @@ type Needs struct {
 func (s *Sink) Check(ctx context.Context, needs Needs) preflight.Report {
 	trace := &preflight.Trace{Section: "uplink.mqtt", ViaProxy: needs.ViaProxy}
 	own := s.withClientID(s.cfg.ClientID + checkClientSuffix)
-	own.cfg.Dial, own.cfg.TLS = trace.Dial(s.cfg.Dial), trace.TLS(s.cfg.TLS)
+	own.cfg.Dial = trace.Dial(s.cfg.Dial)
+	own.cfg.TLS = trace.TLS(s.cfg.TLS)
 	c, err := own.dial(ctx)
 	var roundTrip time.Duration
 	if err == nil {
@@ -118,7 +119,8 @@ func (c *conn) checkLimits(roundTrip time.Duration) []preflight.Finding {
 	protocol := preflight.Finding{Subject: "protocol", Text: fmt.Sprintf("MQTT 5, QoS %d", c.qos)}
 	window := preflight.Finding{Subject: "limits", Text: human.Plural(c.maxInflight, "message") + " in flight"}
 	if rate := float64(c.maxInflight) / roundTrip.Seconds(); rate < slowRate {
-		window.Result, window.Fix = preflight.Warning, "raise window in [uplink.mqtt]"
+		window.Result = preflight.Warning
+		window.Fix = "raise window in [uplink.mqtt]"
 		window.Text += fmt.Sprintf(", which is at most %.0f records/s at this round trip", rate)
 		if c.maxInflight == c.maxReceive {
 			window.Fix = "raise the broker's Receive Maximum, which is max_inflight_messages in mosquitto.conf"

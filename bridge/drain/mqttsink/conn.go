@@ -141,7 +141,10 @@ func (c *conn) publish(p *packet.Publish, f *inflightMsg) {
 		retry.Wake(c.sending)
 	}
 	c.sent++
-	f.number, f.at, f.qos, f.retained = c.sent, time.Now(), p.QoS, p.Retain
+	f.number = c.sent
+	f.at = time.Now()
+	f.qos = p.QoS
+	f.retained = p.Retain
 	c.inflight[c.lastID] = f
 	c.bytes += f.credit.bytes
 	p.PacketID = c.lastID
@@ -220,7 +223,8 @@ func (c *conn) read() error {
 func (c *conn) handle(h packet.Header, body []byte) error {
 	c.mu.Lock()
 	if h.Type != packet.TypePublish { // we don't respond to a QoS 0 PUBLISH, and the broker expects a packet within the keep alive
-		c.received, c.pinged = time.Now(), false
+		c.received = time.Now()
+		c.pinged = false
 	}
 	c.receivedBytes = c.mqtt.BytesReceived()
 	c.mu.Unlock()
@@ -262,7 +266,8 @@ func (c *conn) handlePingresp() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.pings.open == 1 {
-		c.pings.read, c.pings.readAt = c.pings.last, time.Now()
+		c.pings.read = c.pings.last
+		c.pings.readAt = time.Now()
 		retry.Wake(c.pings.answered)
 	}
 	c.pings.open = max(0, c.pings.open-1)
@@ -280,7 +285,8 @@ func (c *conn) handleAck(t packet.Type, a *packet.Ack) error {
 	if a.Reason == packet.NoMatchingSubscribers && !f.retained {
 		c.sink.unsubscribed.add(f.topic)
 	}
-	c.highestResponded, c.progress = max(c.highestResponded, f.number), now
+	c.highestResponded = max(c.highestResponded, f.number)
+	c.progress = now
 	if t == packet.TypePubrec && !a.Reason.Failed() { // QoS 2: PUBREL and PUBCOMP follow
 		f.released = true
 		c.mu.Unlock()
@@ -332,9 +338,11 @@ func (c *conn) release(id uint16) {
 func (c *conn) watch() error {
 	for {
 		c.mu.Lock()
-		interval, sending := checkInterval, c.sending
+		interval := checkInterval
+		sending := c.sending
 		if len(c.inflight) > 0 {
-			interval, sending = busyCheckInterval, nil
+			interval = busyCheckInterval
+			sending = nil
 		}
 		c.mu.Unlock()
 		select {
@@ -364,7 +372,9 @@ func (c *conn) trackPartialRead() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if n := c.mqtt.BytesReceived(); c.receiver != nil && n > c.receivedBytes {
-		c.receivedBytes, c.received, c.progress = n, time.Now(), time.Now()
+		c.receivedBytes = n
+		c.received = time.Now()
+		c.progress = time.Now()
 	}
 }
 
@@ -386,7 +396,8 @@ func (c *conn) checkLiveness(now time.Time, rtt time.Duration) (ping bool, err e
 	}
 	// On a slow uplink, the next response can't come until the next message has been transferred.
 	timeout := c.sink.timing.response + sendTime(min(c.bytes, largest+queuedBytes))
-	stalled, silence := now.Sub(c.progress), now.Sub(c.received)
+	stalled := now.Sub(c.progress)
+	silence := now.Sub(c.received)
 	if len(c.inflight) > 0 && stalled >= timeout {
 		return false, errNoAck
 	}
@@ -430,7 +441,8 @@ func (c *conn) informThrottle(err error) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	suspected, anyRetained := false, false
+	suspected := false
+	anyRetained := false
 	for _, f := range c.inflight {
 		suspected = suspected || f.mode == delayed
 		anyRetained = anyRetained || f.retained

@@ -34,7 +34,8 @@ func (s *Sink) dial(ctx context.Context) (*conn, error) {
 	if s.cfg.Subscriber != nil {
 		session = s.cfg.Subscriber.Session()
 	}
-	session.KeepAlive, session.NoRetain = s.cfg.KeepAlive, !s.cfg.Retain
+	session.KeepAlive = s.cfg.KeepAlive
+	session.NoRetain = !s.cfg.Retain
 	session.StateTopic = s.cfg.StateTopic
 	var first *client.Conn
 	accepted, err := client.Negotiate(s.cfg.Protocol.Candidates(s.cfg.Subscriber != nil), func(p client.Protocol) (*client.Conn, error) {

@@ -158,7 +158,8 @@ func (r *logReader) passInOutage(offset int64) bool {
 	if r.outageEnd != never {
 		return false
 	}
-	r.position.Offset, r.failure = offset, nil
+	r.position.Offset = offset
+	r.failure = nil
 	return true
 }
 
@@ -166,7 +167,8 @@ func (r *logReader) passInOutage(offset int64) bool {
 func (r *logReader) Records(ctx context.Context) iter.Seq[*queuedRecord] {
 	return func(yield func(*queuedRecord) bool) {
 		at, _ := r.progress()
-		next, more := at.Offset, true
+		next := at.Offset
+		more := true
 		if end := r.divergesAt(ctx, next); end < next {
 			r.rewind(end)
 			next = end
@@ -272,7 +274,8 @@ func (r *logReader) reportGap(from, to int64, cause error) {
 
 // message returns the message in a record, or nil if it is not to be sent.
 func (r *logReader) message(rec *batch.Record) *record.Message {
-	b, topic := r.bridge, record.TopicOf(rec)
+	b := r.bridge
+	topic := record.TopicOf(rec)
 	_, rule := b.toRemote.Map(topic)
 	if rule == nil || !record.IsPublished(rec, topic) || slices.Contains(b.cfg.Omits, record.BridgeOf(rec)) {
 		return nil
@@ -327,7 +330,8 @@ func (r *logReader) packetFor(ctx context.Context, c *conn, rec *batch.Record, f
 func (r *logReader) Arrived(next int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.position.Offset, r.failure = next, nil
+	r.position.Offset = next
+	r.failure = nil
 }
 
 // Rejected implements outbox. The dead-letter queue belongs to the upstream, so the message is only reported.

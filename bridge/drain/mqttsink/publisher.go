@@ -81,7 +81,8 @@ func (p *publisher) Publish(open context.Context, q outbox) error {
 // send publishes a record, unless it is omitted, is too large for the broker, or is held back until a later
 // record has been sent. It only returns an error if ctx is canceled.
 func (p *publisher) send(ctx context.Context, r *queuedRecord, f *inflightMsg) (err error) {
-	c, s := p.conn, p.conn.sink
+	c := p.conn
+	s := p.conn.sink
 	publish, unsendable := p.message(ctx, r, f)
 	if ctx.Err() != nil {
 		return ctx.Err()
@@ -94,7 +95,8 @@ func (p *publisher) send(ctx context.Context, r *queuedRecord, f *inflightMsg) (
 	var cause error
 	switch {
 	case p.held >= 0 && publish.QoS == 0: // it can't serve as a probe
-		f.mode, cause = held, errWithdrawn
+		f.mode = held
+		cause = errWithdrawn
 	case p.held >= 0:
 		f.mode, cause = s.suspects.modeAfterHeld(p.log, p.held, r.Offset)
 	default:
@@ -150,7 +152,8 @@ func (p *publisher) handleResponses(q outbox, flights <-chan *inflightMsg, stop 
 		f.paced.Lost()                  // not Done, since this round trip says nothing about the upstream
 		rejected, _ := err.(*rejection)
 		if rejected != nil && rejected.isPermanent() && p.conn.sink.retain.mayBeCause(f) {
-			rejected, err = nil, fmt.Errorf("%s; trying again without the retain flag", f.describe(err)) // not wrapped, so that it counts as temporary
+			rejected = nil
+			err = fmt.Errorf("%s; trying again without the retain flag", f.describe(err)) // not wrapped, so that it counts as temporary
 		}
 		switch {
 		case err == nil:
@@ -168,7 +171,9 @@ func (p *publisher) handleResponses(q outbox, flights <-chan *inflightMsg, stop 
 		case rejected != nil && rejected.isPermanent():
 			q.Rejected(f.offset, &drain.Error{Reason: rejected.name(), RecordSpecific: true, Err: f.describe(err)})
 		default:
-			first, last, failure = f, f, err
+			first = f
+			last = f
+			failure = err
 		}
 		if first != nil {
 			p.countResend(f, err, failedTopics)
@@ -188,7 +193,8 @@ func (p *publisher) handleResponses(q outbox, flights <-chan *inflightMsg, stop 
 // result is the record's own result. failedTopics accumulates the topics of the failed records.
 func (p *publisher) countResend(f *inflightMsg, result error, failedTopics map[string]bool) {
 	rej, _ := result.(*rejection)
-	published, rejected := f.number > 0, rej != nil && rej.Packet != packet.TypeDisconnect
+	published := f.number > 0
+	rejected := rej != nil && rej.Packet != packet.TypeDisconnect
 	if published && !rejected {
 		p.conn.sink.repeated.Add(1)
 	}

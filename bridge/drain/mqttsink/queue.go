@@ -187,7 +187,8 @@ func (q *queue) unpack(p *queuedBatch, from, isolate int64, yield func(*queuedRe
 		if r.Offset < from {
 			continue
 		}
-		next.Record, next.Isolate = r, r.Offset == isolate
+		next.Record = r
+		next.Isolate = r.Offset == isolate
 		if !yield(&next) {
 			return false
 		}
@@ -222,7 +223,8 @@ func (q *queue) Rejected(offset int64, err *drain.Error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.rejection == nil {
-		err.Kind, err.Records = drain.Rejected, drain.Range{From: offset, To: offset + 1}
+		err.Kind = drain.Rejected
+		err.Records = drain.Range{From: offset, To: offset + 1}
 		q.rejection = err
 	} else {
 		q.sink.progress.remember(q.afterRejected, offset)
@@ -234,7 +236,8 @@ func (q *queue) Rejected(offset int64, err *drain.Error) {
 func (q *queue) restoreProgress(first *batch.Header) {
 	at := recordPos{q.partition, first.LeaderEpoch, first.BaseOffset}
 	if next, known := q.sink.progress.lookup(at); known {
-		q.arrived, q.isolateOffset = next, next
+		q.arrived = next
+		q.isolateOffset = next
 		at.offset = q.cursor.NextSent(next + 1)
 		q.afterRejected = at
 	}
@@ -270,8 +273,10 @@ func (q *queue) fail(err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.rejection != nil {
-		q.isolateOffset, q.afterRejected = q.rejection.Records.From, q.positionOf(q.rejection.Records.To)
-		err, q.rejection = q.rejection, nil
+		q.isolateOffset = q.rejection.Records.From
+		q.afterRejected = q.positionOf(q.rejection.Records.To)
+		err = q.rejection
+		q.rejection = nil
 	}
 	for i, p := range q.batches {
 		if i == 0 {
@@ -284,7 +289,8 @@ func (q *queue) fail(err error) {
 		}
 		p.done(-1, err)
 	}
-	q.batches, q.yielded = nil, 0
+	q.batches = nil
+	q.yielded = 0
 }
 
 // failPartial returns the error for a batch whose first records have arrived. After a temporary failure the

@@ -43,10 +43,13 @@ func (s *Sink) recordRetainSupport(accepted bool) {
 	defer r.mu.Unlock()
 	switch {
 	case !accepted:
-		r.accepted, r.offUntil, r.denied = false, time.Now().Add(retainRetry), nil
+		r.accepted = false
+		r.offUntil = time.Now().Add(retainRetry)
+		r.denied = nil
 		s.fallbacks.Set(drain.NoRetain, "", "the broker rejects retained messages, so they are sent without the retain flag; allow them, or set retain = false in [uplink.mqtt]")
 	case !r.accepted:
-		r.accepted, r.offUntil = true, time.Time{}
+		r.accepted = true
+		r.offUntil = time.Time{}
 		s.fallbacks.Clear(drain.NoRetain, "")
 	}
 }

@@ -105,10 +105,15 @@ type Sink struct {
 // New returns a sink, which connects when Run is called. It returns an error if cfg.URL is invalid.
 func New(cfg Config) (*Sink, error) {
 	s := &Sink{Backoff: retry.Backoff{Min: drain.MinBackoff, Max: drain.MaxBackoff}, cfg: cfg, suspects: suspects{minTime: PoisonTime}}
-	s.timing.connect, s.timing.response, s.timing.ping, s.timing.suspect = ConnectTimeout, ResponseTimeout, PingInterval, suspectDelay
+	s.timing.connect = ConnectTimeout
+	s.timing.response = ResponseTimeout
+	s.timing.ping = PingInterval
+	s.timing.suspect = suspectDelay
 	s.cfg.KeepAlive = cmp.Or(cfg.KeepAlive, KeepAlive)
 	s.timing.ping = min(s.timing.ping, s.cfg.KeepAlive)
-	s.timing.drop, s.throttle.pause, s.throttle.minLimit = DropTimeout, throttlePause, minLimit
+	s.timing.drop = DropTimeout
+	s.throttle.pause = throttlePause
+	s.throttle.minLimit = minLimit
 	var err error
 	if s.broker, err = s.clientConfig(); err != nil {
 		return nil, err
@@ -224,7 +229,8 @@ func (s *Sink) connect(ctx context.Context) error {
 func (s *Sink) markUp(c *conn) {
 	s.isV311.Store(c.version == packet.V311)
 	s.uplink.Up(c, func(u *status.Uplink) {
-		u.ClusterID, u.ModeReason = s.broker.Address, reasonV5
+		u.ClusterID = s.broker.Address
+		u.ModeReason = reasonV5
 		if c.version == packet.V311 {
 			u.ModeReason = reasonV311
 		}
@@ -259,13 +265,16 @@ func (s *Sink) IsV311() bool { return s.isV311.Load() }
 // Uplink returns the state of the connection. Drops is set if the broker may drop records.
 func (s *Sink) Uplink() status.Uplink {
 	u := s.uplink.Status()
-	u.Awaited, u.Fallbacks = s.awaited(), s.fallbacks.List()
+	u.Awaited = s.awaited()
+	u.Fallbacks = s.fallbacks.List()
 	if s.IsV311() {
 		u.Drops = "it supports only MQTT 3.1.1, in which a broker also acknowledges records that it denies: these are lost, and the gateway can't detect it"
 	} else {
 		u.Drops = s.unsubscribed.String()
 	}
-	u.Bottleneck, u.Resent, u.Reordered = s.bottleneck(time.Now()), s.repeated.Load(), s.reordered.Load()
+	u.Bottleneck = s.bottleneck(time.Now())
+	u.Resent = s.repeated.Load()
+	u.Reordered = s.reordered.Load()
 	return u
 }
 
@@ -320,7 +329,8 @@ func (u *unsubscribed) add(topic string) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.count++
-	u.topic, u.latest = topic, time.Now()
+	u.topic = topic
+	u.latest = time.Now()
 }
 
 // String describes the count for the status, or returns "" if there has been no such record recently.

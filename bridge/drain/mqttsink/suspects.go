@@ -98,7 +98,8 @@ func (s *suspects) mode(p metadata.PartitionID, offset int64) (m sendMode, cause
 		if u.probed == u.probedBefore { // every later record has already served as a probe, so start over with the first
 			u.probed = offset
 		}
-		u.held, u.probedBefore = true, u.probed
+		u.held = true
+		u.probedBefore = u.probed
 		return held, u.cause
 	}
 }
@@ -127,7 +128,8 @@ func (s *suspects) arrived(p metadata.PartitionID, offset int64, inOrder bool) {
 	for _, u := range s.all {
 		u.othersAccepted = true
 		if inOrder && u.contains(p, offset) {
-			u.first, u.failures = offset+1, 0
+			u.first = offset + 1
+			u.failures = 0
 			if !u.isolate { // the flow is not stuck; if a later record is the cause, it will get stuck there
 				u.first = u.last + 1
 			}
@@ -158,7 +160,8 @@ func (s *suspects) addLocked(p metadata.PartitionID, first, last int64, certain 
 	} else {
 		u.isolate = true
 	}
-	u.last, u.latest = max(u.last, last), time.Now()
+	u.last = max(u.last, last)
+	u.latest = time.Now()
 	return u
 }
 
@@ -175,7 +178,8 @@ func (s *suspects) addFailure(p metadata.PartitionID, offset int64, reason strin
 	if u.othersAccepted {
 		u.failures++
 	}
-	u.cause, u.othersAccepted = cause, false
+	u.cause = cause
+	u.othersAccepted = false
 	over := time.Since(u.since)
 	failedRepeatedly := u.failures >= PoisonFailures && over >= s.minTime
 	if failedRepeatedly || over >= PoisonTimeout {

@@ -110,7 +110,10 @@ func (t *throttle) beginBurst(now time.Time, rtt time.Duration) (delay time.Dura
 		if delay := t.pausedUntil.Sub(now); delay > 0 {
 			return delay
 		}
-		t.resumed, t.acked, t.filledAt, t.tokens = true, 0, now, 1
+		t.resumed = true
+		t.acked = 0
+		t.filledAt = now
+		t.tokens = 1
 	}
 	elapsed := now.Sub(t.filledAt)
 	if !t.fullAt.Before(t.filledAt) {
@@ -125,7 +128,8 @@ func (t *throttle) beginBurst(now time.Time, rtt time.Duration) (delay time.Dura
 	}
 
 	// Tokens accumulate for little more than a round trip, because the broker's burst allowance may be small.
-	rate, saved := t.rate(), min(rtt*3/2+20*time.Millisecond, time.Second)
+	rate := t.rate()
+	saved := min(rtt*3/2+20*time.Millisecond, time.Second)
 	t.tokens = min(t.tokens+rate*elapsed.Seconds(), 1+rate*saved.Seconds())
 	t.filledAt = now
 	if t.tokens < 1 {
@@ -222,10 +226,13 @@ func (t *throttle) closed(now time.Time, age time.Duration, acked int64) {
 	repeated := now.Sub(t.closedAt) < 2*throttleHorizon
 	noGain := t.limit > 0 && repeated && acked <= t.closedAfter
 	ineffective := noGain && t.noGain
-	t.closedAt, t.closedAfter, t.noGain = now, acked, noGain
+	t.closedAt = now
+	t.closedAfter = acked
+	t.noGain = noGain
 	switch {
 	case ineffective && !t.explicit:
-		t.limit, t.closedAt = 0, time.Time{}
+		t.limit = 0
+		t.closedAt = time.Time{}
 	case t.limit > 0 || repeated:
 		t.slowDown(now)
 	}
@@ -237,7 +244,8 @@ func (t *throttle) blameRecord() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !t.explicit {
-		t.limit, t.closedAt = 0, time.Time{}
+		t.limit = 0
+		t.closedAt = time.Time{}
 	}
 }
 
@@ -259,7 +267,9 @@ func (t *throttle) slowDown(now time.Time) {
 	case t.acked == 0:
 		// The broker accepts nothing, regardless of the rate.
 	case !t.isProbing() && t.fallback > 0:
-		t.limit, t.fallback, t.settled = t.fallback, 0, true
+		t.limit = t.fallback
+		t.fallback = 0
+		t.settled = true
 	case !t.isProbing():
 		t.limit = t.rate()
 		// The broker accepted as much as it could, including the allowance that built up during the pause.
@@ -269,20 +279,30 @@ func (t *throttle) slowDown(now time.Time) {
 	case peak >= 2*t.limit:
 		t.startAt(peak)
 	case t.settled:
-		t.limit, t.hold = max(t.limit, peak/probeOvershoot), min(2*t.hold, maxHold)
+		t.limit = max(t.limit, peak/probeOvershoot)
+		t.hold = min(2*t.hold, maxHold)
 	default:
 		// The limit is between the rate that was held and the peak, depending on the broker's burst allowance.
-		t.fallback, t.limit, t.hold = t.limit, (t.limit+peak)/2, min(2*t.hold, maxHold)
+		t.fallback = t.limit
+		t.limit = (t.limit + peak) / 2
+		t.hold = min(2*t.hold, maxHold)
 	}
 	t.limit = max(t.limit, t.minLimit)
-	t.throttledAt, t.pausedUntil, t.fullAt = now, now.Add(t.pause), now
-	t.resumed, t.busy, t.tokens = false, 0, 0
+	t.throttledAt = now
+	t.pausedUntil = now.Add(t.pause)
+	t.fullAt = now
+	t.resumed = false
+	t.busy = 0
+	t.tokens = 0
 }
 
 // startAt resets the estimate to a peak rate, which may include the broker's burst allowance. The caller must
 // hold t.mu.
 func (t *throttle) startAt(peak float64) {
-	t.limit, t.hold, t.fallback, t.settled = peak, minHold, 0, false
+	t.limit = peak
+	t.hold = minHold
+	t.fallback = 0
+	t.settled = false
 }
 
 // bottleneck returns a sentence for the status while pacing is delaying messages. paced remains true

@@ -138,7 +138,8 @@ func (w *window) acknowledge(c credit, rtt time.Duration, now time.Time) {
 	if w.rtt.fastest == 0 || rtt < w.rtt.fastest {
 		w.rtt.fastest = rtt
 	}
-	w.rtt.slowest, w.rtt.latest = max(w.rtt.slowest, rtt), rtt
+	w.rtt.slowest = max(w.rtt.slowest, rtt)
+	w.rtt.latest = rtt
 	w.acked.add(now)
 	// If the link or the broker is the bottleneck, messages queue up there, and a larger window would not
 	// help.

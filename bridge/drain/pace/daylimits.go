@@ -49,7 +49,9 @@ func (h *dayLimits) load(c *Config) {
 	if c.Load != nil {
 		h.state = c.Load()
 	}
-	h.saved, h.durableUsed, h.durableUnset = h.state, h.state.Used, h.state.ClockUnset
+	h.saved = h.state
+	h.durableUsed = h.state.Used
+	h.durableUnset = h.state.ClockUnset
 	h.inSchedule = true
 }
 
@@ -59,14 +61,20 @@ func (h *dayLimits) update(c *Config, wall, now time.Time) {
 	h.wall = wall
 	h.clockSet = wall.Year() >= firstYear
 	if !h.clockSet {
-		h.inSchedule, h.changesAt = true, time.Time{}
+		h.inSchedule = true
+		h.changesAt = time.Time{}
 		if h.unsetSince.IsZero() {
-			h.unsetSince, h.unsetBefore = now, h.state.ClockUnset
+			h.unsetSince = now
+			h.unsetBefore = h.state.ClockUnset
 		}
 		h.state.ClockUnset = h.unsetBefore + now.Sub(h.unsetSince)
 		if h.state.ClockUnset >= 24*time.Hour {
-			h.unsetSince, h.unsetBefore, h.state.ClockUnset = now, 0, 0
-			h.unsetBytes, h.state.Used, h.durableUsed = 0, 0, 0
+			h.unsetSince = now
+			h.unsetBefore = 0
+			h.state.ClockUnset = 0
+			h.unsetBytes = 0
+			h.state.Used = 0
+			h.durableUsed = 0
 		}
 		return
 	}
@@ -77,9 +85,13 @@ func (h *dayLimits) update(c *Config, wall, now time.Time) {
 		h.state.Day = day
 	default:
 		// Bytes sent just before the clock was set most likely belong to the new day.
-		h.state.Day, h.state.Used, h.durableUsed = day, h.unsetBytes, 0
+		h.state.Day = day
+		h.state.Used = h.unsetBytes
+		h.durableUsed = 0
 	}
-	h.unsetSince, h.unsetBytes, h.state.ClockUnset = time.Time{}, 0, 0
+	h.unsetSince = time.Time{}
+	h.unsetBytes = 0
+	h.state.ClockUnset = 0
 }
 
 // open reports whether the schedule and the daily budget allow sending.
@@ -163,7 +175,8 @@ func (l *Limiter) save(closing bool) {
 		return
 	}
 	if durable {
-		h.durableUsed, h.durableUnset = m.Used, m.ClockUnset
+		h.durableUsed = m.Used
+		h.durableUnset = m.ClockUnset
 	}
 	h.saved = m
 	l.mu.Unlock()

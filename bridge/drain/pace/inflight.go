@@ -57,14 +57,16 @@ func (f *maxFilter) add(v float64, at time.Time, period time.Duration) bool {
 		if f.since.IsZero() {
 			f.previous = v
 		}
-		f.current, f.since = v, at
+		f.current = v
+		f.since = at
 	}
 	f.current = max(f.current, v)
 	f.count++
 	if f.count < periodSamples || at.Sub(f.since) < period {
 		return false
 	}
-	f.previous, f.count = f.current, 0
+	f.previous = f.current
+	f.count = 0
 	return true
 }
 

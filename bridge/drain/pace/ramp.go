@@ -29,13 +29,18 @@ type ramp struct {
 	restored bool      // upAt was saved by an earlier process
 }
 
-func (r *ramp) load(upAt time.Time) { r.upAt, r.restored = upAt, !upAt.IsZero() }
+func (r *ramp) load(upAt time.Time) {
+	r.upAt = upAt
+	r.restored = !upAt.IsZero()
+}
 
 // markUp records that the uplink is up and returns the length of the preceding outage. After a restart with
 // an unset clock the length is unknown, and the outage is assumed to have been long.
 func (r *ramp) markUp(since, wall time.Time, clockSet bool) time.Duration {
-	upAt, restored := r.upAt, r.restored
-	r.upAt, r.restored = wall, false
+	upAt := r.upAt
+	restored := r.restored
+	r.upAt = wall
+	r.restored = false
 	switch {
 	case upAt.IsZero():
 		return 0 // a new gateway
@@ -56,7 +61,8 @@ func (l *Limiter) rampAfter(outage time.Duration, now time.Time) {
 	}
 	r := &l.ramp
 	r.startAt = now.Add(random(MaxRampDelay))
-	r.rate, r.next = RampStart, r.startAt.Add(RampStep)
+	r.rate = RampStart
+	r.next = r.startAt.Add(RampStep)
 }
 
 // inDelay reports whether the random delay is still running.
@@ -66,7 +72,8 @@ func (r *ramp) inDelay(now time.Time) bool { return now.Before(r.startAt) }
 func (r *ramp) advance(now time.Time, limit int64) {
 	limit = cmp.Or(limit, RampEnd)
 	for r.rate > 0 && !now.Before(r.next) {
-		r.rate, r.next = 2*r.rate, r.next.Add(RampStep)
+		r.rate = 2 * r.rate
+		r.next = r.next.Add(RampStep)
 		if r.rate >= limit {
 			r.rate = 0
 		}
@@ -83,7 +90,8 @@ func (r *ramp) untilStep(now time.Time) time.Duration {
 
 // rate returns the current cap in bytes per second, or 0 if there is none.
 func (l *Limiter) rate() int64 {
-	limit, ramp := l.cfg.BytesPerSecond, l.ramp.rate
+	limit := l.cfg.BytesPerSecond
+	ramp := l.ramp.rate
 	if limit == 0 || ramp > 0 && ramp < limit {
 		return ramp
 	}

@@ -19,7 +19,8 @@ func (l *Limiter) chargeWire() {
 	written, read := l.cfg.Wire()
 	w.excess += written - w.written
 	l.count(read - w.read)
-	w.written, w.read = written, read
+	w.written = written
+	w.read = read
 	if w.excess > 0 {
 		l.chargeRecent(float64(w.excess))
 	}

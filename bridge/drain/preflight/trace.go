@@ -112,7 +112,8 @@ func (t *Trace) Passed(failure *Finding) (passed []Finding) {
 	}
 	host, _, _ := net.SplitHostPort(a.address)
 	ip, _, _ := net.SplitHostPort(a.remote.String())
-	name, route := host+" is "+ip, a.address
+	name := host + " is " + ip
+	route := a.address
 	if _, err := netip.ParseAddr(host); err == nil {
 		name = "not needed for " + host
 	} else if t.ViaProxy {

@@ -61,7 +61,8 @@ func (o *Options) Span(run []byte) Span {
 		if err != nil || h.CheckProduced() != nil {
 			return s.closed()
 		}
-		size, records := batch.SectionSize(b), h.Count
+		size := batch.SectionSize(b)
+		records := h.Count
 		large := size >= o.Merge.largeBytes()
 		if s.Batches == 0 {
 			records -= int32(min(max(o.From-h.BaseOffset, 0), int64(h.Count)))
@@ -71,11 +72,14 @@ func (o *Options) Span(run []byte) Span {
 				return s.closed()
 			}
 		}
-		s.Batches, s.Records, s.Bytes = s.Batches+1, s.Records+records, s.Bytes+size
+		s.Batches = s.Batches + 1
+		s.Records = s.Records + records
+		s.Bytes = s.Bytes + size
 		if large || s.Records >= maxRecords {
 			return s.closed()
 		}
-		last, run = h, rest
+		last = h
+		run = rest
 	}
 	if s.Batches == 0 || s.Bytes+s.Bytes/s.Batches > o.Merge.maxBytes() { // a batch of average size would not fit
 		return s.closed()
@@ -84,7 +88,8 @@ func (o *Options) Span(run []byte) Span {
 }
 
 func (s Span) closed() Span {
-	s.Batches, s.Full = max(s.Batches, 1), true
+	s.Batches = max(s.Batches, 1)
+	s.Full = true
 	return s
 }
 

@@ -240,7 +240,8 @@ func (w *worker) add(b []byte, h *batch.Header, o *Options) (whole bool, err err
 
 // append adds the record in w.raw and reports whether it fit. The first record always fits.
 func (w *worker) append(o *Options) bool {
-	record, bare := w.raw, w.raw
+	record := w.raw
+	bare := w.raw
 	if o.Envelope {
 		record = w.envelopes.wrap(&w.raw, w.hasTime)
 	}
@@ -294,7 +295,8 @@ func (w *worker) finish(codec metadata.Codec, level int, o *Options) (err error)
 		case n > 1:
 			w.builder.Truncate(n / 2)
 		case codec != o.bestCodec() || level != batch.MaxLevel:
-			codec, level = o.bestCodec(), batch.MaxLevel
+			codec = o.bestCodec()
+			level = batch.MaxLevel
 		case o.IDs != nil || o.Uncorrected || o.addsTime(w.originalTimes[0]):
 			return errHeaders
 		default:

@@ -203,8 +203,11 @@ func (s *Shaper) Next(run, scratch []byte, o Options) (OutBatch, error) {
 		p, err := s.rebuild(run, scratch, n, &h, needed, &o)
 		if err == errHeaders {
 			wantedID := o.IDs != nil
-			o.IDs, o.OriginalTime, o.Uncorrected = nil, false, false
-			o.omitsHeaders, o.MaxRecords = true, 1
+			o.IDs = nil
+			o.OriginalTime = false
+			o.Uncorrected = false
+			o.omitsHeaders = true
+			o.MaxRecords = 1
 			p, err = s.Next(run, scratch, o)
 			p.LacksID = wantedID
 		}
@@ -231,7 +234,8 @@ func copyWithHeader(scratch, b []byte, change batch.Rewrite, used int, stats Tim
 // shiftTimestamps returns the header rewrite that shifts all timestamps of the batch with header h. The records
 // don't change, because their timestamps are relative to the header's base timestamp.
 func shiftTimestamps(h *batch.Header, shift int64) batch.Rewrite {
-	base, latest := h.BaseTimestamp+shift, h.MaxTimestamp+shift
+	base := h.BaseTimestamp + shift
+	latest := h.MaxTimestamp + shift
 	return batch.Rewrite{
 		BaseOffset: h.BaseOffset, LeaderEpoch: h.LeaderEpoch, Producer: h.Producer,
 		BaseTimestamp: &base, MaxTimestamp: &latest,

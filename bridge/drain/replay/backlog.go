@@ -40,13 +40,15 @@ func (s *BacklogSearch) Run(ctx context.Context, from int64, limit time.Duration
 	next = max(from, s.Log.StartOffset())
 	for _, backlog := range s.Backlog {
 		if next < backlog.From {
-			next, s.extends = backlog.From, false
+			next = backlog.From
+			s.extends = false
 		}
 		for next < backlog.To {
 			next, err = v.step(next, backlog.To, visit)
 			if gap, ok := errors.AsType[*gapError](err); ok {
 				s.Matches.Unreadable += gap.next - next
-				next, s.extends = gap.next, false // they may be repaired, and nobody has seen them
+				next = gap.next
+				s.extends = false // they may be repaired, and nobody has seen them
 			} else if err != nil {
 				return 0, err
 			}

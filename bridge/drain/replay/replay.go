@@ -56,7 +56,8 @@ type Source struct {
 
 // Limit reduces s to the records in r, which are none if r names another log.
 func (s *Source) Limit(r record.LogRange) {
-	s.Begin, s.End = min(r.From, s.End), min(r.To, s.End)
+	s.Begin = min(r.From, s.End)
+	s.End = min(r.To, s.End)
 	if s.IDs == nil || !strings.HasPrefix(s.IDs(0), r.Log+"/") {
 		s.End = 0
 	}
@@ -138,7 +139,8 @@ func (r *Replay) Run(ctx context.Context) error {
 	}
 	for _, v := range views {
 		c := drain.NewCursor(0) // with a new producer ID, or Kafka would treat the records as duplicates
-		c.Target, c.LogEpoch = v.Target, viewEpoch
+		c.Target = v.Target
+		c.LogEpoch = viewEpoch
 		r.cursors.Put(drain.StateKey(v.Partition()), drain.EncodeCursor(c))
 		if err := r.drainer.Add(v, drain.ProducerSession{Epoch: viewEpoch, Private: true}); err != nil {
 			return err
@@ -325,7 +327,8 @@ func (s *sharedSink) Run(ctx context.Context) error {
 
 // Open opens a sender that does not share its queue with live records.
 func (s *sharedSink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.OpenOptions) (drain.Sender, error) {
-	opening.Flow, opening.ReplayID = drain.Replay, s.id
+	opening.Flow = drain.Replay
+	opening.ReplayID = s.id
 	sender, err := s.Sink.Open(ctx, p, c, opening)
 	if err == nil && sender.Traits().Unnumbered {
 		s.atLeastOnce.Store(true)

@@ -10,7 +10,8 @@ import (
 
 // Describe returns the time range that a log holds. It reads two batches. bootAt is as in rebatch.Config.
 func Describe(log Log, bootAt func(boot string) (int64, bool)) (s status.ReplayableRange) {
-	shaper, start := rebatch.New(rebatch.Config{BootAt: bootAt}), log.StartOffset()
+	shaper := rebatch.New(rebatch.Config{BootAt: bootAt})
+	start := log.StartOffset()
 	s.HasRecords = log.HighWatermark() > start
 	if h, ok := headerAt(log, start, shaper); ok {
 		s.Oldest = time.UnixMilli(h.BaseTimestamp)

@@ -199,7 +199,8 @@ func (s *search) advance() error {
 	defer s.mu.Unlock()
 	isOlder := true // everything read so far is older than the range
 	next, err := s.step(s.next, s.end, func(r *batch.Raw, h *batch.Header) bool {
-		s.next, isOlder = r.Offset+1, false
+		s.next = r.Offset + 1
+		isOlder = false
 		switch {
 		case s.isSelected(r):
 			s.add(r.Offset)
@@ -214,7 +215,8 @@ func (s *search) advance() error {
 	if gap, ok := errors.AsType[*gapError](err); ok {
 		s.excluded = append(s.excluded, drain.Range{From: s.next, To: gap.next})
 		s.unreadable += gap.next - s.next
-		s.next, s.cause = gap.next, cmp.Or(s.cause, gap.err)
+		s.next = gap.next
+		s.cause = cmp.Or(s.cause, gap.err)
 		return nil
 	}
 	if err == nil && isOlder {
@@ -252,7 +254,8 @@ func (v *view) join(spans []span, s span) []span {
 // locate returns the nearest mark at or before index, and the mark at the end of its span.
 func (v *view) locate(index int64) (begin, end mark) {
 	i := sort.Search(len(v.spans), func(i int) bool { return v.spans[i].index > index })
-	begin, end = v.spans[i-1].mark, mark{v.total, v.spans[i-1].end}
+	begin = v.spans[i-1].mark
+	end = mark{v.total, v.spans[i-1].end}
 	if i < len(v.spans) {
 		end.index = v.spans[i].index
 	}
@@ -349,7 +352,8 @@ func (w *writer) headersFor(r *batch.Raw, h *batch.Header) []batch.RecordHeader 
 		return w.headers[:1]
 	}
 	if w.idPrefix == "" || w.idEpoch != h.LeaderEpoch {
-		w.idEpoch, w.idPrefix = h.LeaderEpoch, w.IDs(h.LeaderEpoch)
+		w.idEpoch = h.LeaderEpoch
+		w.idPrefix = w.IDs(h.LeaderEpoch)
 	}
 	id := &w.headers[1]
 	id.Value = record.AppendID(id.Value[:0], w.idPrefix, r.Offset)
@@ -397,7 +401,8 @@ func (w *writer) begin(r *batch.Raw, h *batch.Header) bool {
 
 // flush appends the open batch to out.
 func (w *writer) flush() {
-	count, start := w.builder.Count(), len(w.out)
+	count := w.builder.Count()
+	start := len(w.out)
 	if count == 0 {
 		return
 	}

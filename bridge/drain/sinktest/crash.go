@@ -29,7 +29,8 @@ func AtEveryStep(t *testing.T, minSteps, stride int, test func(*Crash)) {
 		for range 8 {
 			c := &Crash{At: at, Done: make(chan struct{})}
 			group.Go(func() { test(c) })
-			last, at = c, at+stride
+			last = c
+			at = at + stride
 		}
 		group.Wait()
 		t.Logf("crashed up to step %d", last.At)

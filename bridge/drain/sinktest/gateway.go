@@ -88,7 +88,10 @@ func Start(t testing.TB, sink drain.Sink, s Setup, logs ...*Log) *Gateway {
 		sink = Preferring(sink, s.PreferredBytes)
 	}
 	c := s.Config
-	c.Sink, c.State, c.DLQ, c.Logger = sink, g.State, g.DLQ, cmp.Or(c.Logger, Logger())
+	c.Sink = sink
+	c.State = g.State
+	c.DLQ = g.DLQ
+	c.Logger = cmp.Or(c.Logger, Logger())
 	if c.OnPossibleDuplicates == nil {
 		c.OnPossibleDuplicates = func(u status.InDoubtRange) { _ = drain.AddPossibleDuplicates(g.reports, u) } // this state has no injected faults
 	}

@@ -44,7 +44,8 @@ func (s *State) PutSync(key string, value []byte) error {
 		return err
 	}
 	s.mu.Lock()
-	s.latest[key], s.durable[key] = value, value
+	s.latest[key] = value
+	s.durable[key] = value
 	s.mu.Unlock()
 	return s.Step()
 }
@@ -55,7 +56,8 @@ func (s *State) Survive(keepPuts bool) *State {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n := NewState()
-	n.durable, n.latest = maps.Clone(s.durable), maps.Clone(s.durable)
+	n.durable = maps.Clone(s.durable)
+	n.latest = maps.Clone(s.durable)
 	if keepPuts {
 		n.latest = maps.Clone(s.latest)
 	}

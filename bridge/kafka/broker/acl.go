@@ -61,7 +61,9 @@ func (s *Server) mayRead(c *client, stream string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if now := time.Now(); now.Sub(r.since) > readCacheTTL || r.permissions != permissions || len(r.streams) > metadata.MaxStreams {
-		r.since, r.permissions, r.streams = now, permissions, map[string]bool{}
+		r.since = now
+		r.permissions = permissions
+		r.streams = map[string]bool{}
 	}
 	allowed, known := r.streams[stream]
 	if !known {
@@ -100,7 +102,9 @@ func (c *Config) MayReadMore(user, other string) bool {
 	if c.Access == nil {
 		return false
 	}
-	own, others, routes := c.Access.Permissions(user, ""), c.Access.Permissions(other, ""), c.Routes()
+	own := c.Access.Permissions(user, "")
+	others := c.Access.Permissions(other, "")
+	routes := c.Routes()
 	for name := range c.Image().Streams {
 		if !metadata.IsReserved(name) && mayReceiveRouted(own, routes, name) && !mayReceiveRouted(others, routes, name) {
 			return true

@@ -265,7 +265,8 @@ func (s *Server) saslHandshake(_ context.Context, c *client, req *kmsg.SASLHands
 	case c.fromPeer || c.auth.mechanism != "" || identified:
 		resp.ErrorCode = kerr.IllegalSaslState.Code
 	case !slices.Contains(s.mechanisms(), req.Mechanism):
-		resp.ErrorCode, resp.SupportedMechanisms = kerr.UnsupportedSaslMechanism.Code, s.mechanisms()
+		resp.ErrorCode = kerr.UnsupportedSaslMechanism.Code
+		resp.SupportedMechanisms = s.mechanisms()
 		s.report(c, problem.DevicesRejected, "", fmt.Sprintf("a Kafka client requested the SASL mechanism %.20q; it can use %s", req.Mechanism, strings.Join(s.mechanisms(), " or ")))
 	default:
 		resp.SupportedMechanisms = s.mechanisms()
@@ -286,14 +287,16 @@ func (s *Server) saslHandshake(_ context.Context, c *client, req *kmsg.SASLHands
 func (s *Server) saslAuthenticate(ctx context.Context, c *client, req *kmsg.SASLAuthenticateRequest, respond func(kmsg.Response)) {
 	resp := req.ResponseKind().(*kmsg.SASLAuthenticateResponse)
 	if c.auth.mechanism == "" || !c.auth.busy.CompareAndSwap(false, true) {
-		resp.ErrorCode, resp.ErrorMessage = kerr.IllegalSaslState.Code, new("send SaslHandshake first, then one message at a time")
+		resp.ErrorCode = kerr.IllegalSaslState.Code
+		resp.ErrorMessage = new("send SaslHandshake first, then one message at a time")
 		respond(resp)
 		return
 	}
 	c.Go(func() {
 		response, done, err := s.authenticate(ctx, c, req.SASLAuthBytes)
 		if err != nil {
-			resp.ErrorCode, resp.ErrorMessage = kerr.SaslAuthenticationFailed.Code, new(err.Error())
+			resp.ErrorCode = kerr.SaslAuthenticationFailed.Code
+			resp.ErrorMessage = new(err.Error())
 			respond(resp)
 			if retry.Sleep(ctx, failureLinger) == nil {
 				c.Close()
@@ -314,7 +317,8 @@ var errAuthFailed = errors.New("unknown user or wrong password")
 func (s *Server) authenticate(ctx context.Context, c *client, message []byte) (response []byte, done bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, passwordTimeout)
 	defer cancel()
-	user, reason := "", ""
+	user := ""
+	reason := ""
 	if c.auth.mechanism == kafka.Plain {
 		user, err = s.checkPlain(ctx, c, message)
 		done = err == nil

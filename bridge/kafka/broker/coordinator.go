@@ -42,9 +42,11 @@ const (
 // the coordinator.
 func (s *Server) findCoordinator(ctx context.Context, c *client, req *kmsg.FindCoordinatorRequest, respond func(kmsg.Response)) {
 	resp := req.ResponseKind().(*kmsg.FindCoordinatorResponse)
-	resp.NodeID, resp.Port = -1, -1
+	resp.NodeID = -1
+	resp.Port = -1
 	if req.CoordinatorType != 0 { // librdkafka would retry after most other error codes
-		resp.ErrorCode, resp.ErrorMessage = kerr.ClusterAuthorizationFailed.Code, new("gateways do not support transactions")
+		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
+		resp.ErrorMessage = new("gateways do not support transactions")
 		respond(resp)
 		return
 	}
@@ -52,7 +54,8 @@ func (s *Server) findCoordinator(ctx context.Context, c *client, req *kmsg.FindC
 		ctx, cancel := context.WithTimeout(ctx, createTimeout)
 		defer cancel()
 		if err := s.cfg.Offsets.Create(ctx); err != nil {
-			resp.ErrorCode, resp.ErrorMessage = kerr.CoordinatorNotAvailable.Code, new(err.Error())
+			resp.ErrorCode = kerr.CoordinatorNotAvailable.Code
+			resp.ErrorMessage = new(err.Error())
 			respond(resp)
 			return
 		}
@@ -62,7 +65,9 @@ func (s *Server) findCoordinator(ctx context.Context, c *client, req *kmsg.FindC
 		if p := image.Partition(offsetsPartition); p != nil {
 			node = v.leader(p)
 		}
-		resp.NodeID, resp.Host, resp.Port = int32(node), v.addresses[node].host, v.addresses[node].port
+		resp.NodeID = int32(node)
+		resp.Host = v.addresses[node].host
+		resp.Port = v.addresses[node].port
 		respond(resp)
 	})
 }
@@ -108,7 +113,8 @@ func (s *Server) groupClient(c *client) group.Client {
 	}
 	from := group.Client{ID: c.ClientID(), Host: hostOf(c.NetConn().RemoteAddr()), Principal: c.Principal}
 	if permissions := c.permissions(); permissions != nil {
-		from.MaySeeAll, from.MayChangeAll = permissions.MayReceive(groupsTopic), permissions.MayPublish(groupsTopic)
+		from.MaySeeAll = permissions.MayReceive(groupsTopic)
+		from.MayChangeAll = permissions.MayPublish(groupsTopic)
 	}
 	return from
 }
@@ -165,7 +171,8 @@ type forwarder struct {
 
 // forward sends a request to the coordinator after all earlier ones. It calls reject if that fails.
 func (f *forwarder) forward(ctx context.Context, c *client, from group.Client, to metadata.Member, req kmsg.Request, respond func(kmsg.Response), reject func()) {
-	earlier, sent := f.sent, make(chan struct{})
+	earlier := f.sent
+	sent := make(chan struct{})
 	f.sent = sent
 	c.Go(func() {
 		defer close(sent)
@@ -199,7 +206,9 @@ func (f *forwarder) connect(ctx context.Context, to metadata.Member, from group.
 		return nil, err
 	}
 	if conn != f.conn {
-		f.conn, f.to, f.from = conn, to, nil
+		f.conn = conn
+		f.to = to
+		f.from = nil
 	}
 	return conn, f.introduce(from)
 }

@@ -16,7 +16,8 @@ func (s *Server) describeCluster(_ context.Context, c *client, req *kmsg.Describ
 	image := s.cfg.Image()
 	v := s.view(c, image)
 	resp := req.ResponseKind().(*kmsg.DescribeClusterResponse)
-	resp.ClusterID, resp.ControllerID = image.Site, int32(v.self)
+	resp.ClusterID = image.Site
+	resp.ControllerID = int32(v.self)
 	for _, m := range v.brokers(image) {
 		resp.Brokers = append(resp.Brokers, kmsg.DescribeClusterResponseBroker{NodeID: m.NodeID, Host: m.Host, Port: m.Port, Rack: m.Rack})
 	}
@@ -31,7 +32,8 @@ func (s *Server) describeConfigs(_ context.Context, c *client, req *kmsg.Describ
 	for i := range req.Resources {
 		r := describeConfig(image, &req.Resources[i], req.IncludeDocumentation)
 		if r.ErrorCode == 0 && r.ResourceType == kmsg.ConfigResourceTypeTopic && !s.mayRead(c, r.ResourceName) {
-			r.ErrorCode, r.Configs = kerr.TopicAuthorizationFailed.Code, nil
+			r.ErrorCode = kerr.TopicAuthorizationFailed.Code
+			r.Configs = nil
 		}
 		resp.Resources = append(resp.Resources, r)
 	}
@@ -57,7 +59,9 @@ func describeConfig(image *metadata.Image, q *kmsg.DescribeConfigsRequestResourc
 			continue
 		}
 		x := kmsg.NewDescribeConfigsResponseResourceConfig()
-		x.Name, x.Value, x.ReadOnly = k.name, new(k.get(&config)), true
+		x.Name = k.name
+		x.Value = new(k.get(&config))
+		x.ReadOnly = true
 		x.Source = kmsg.ConfigSourceDynamicTopicConfig
 		if withDocs {
 			x.Documentation = &k.doc
@@ -115,15 +119,19 @@ func (s *Server) describeProducers(_ context.Context, c *client, req *kmsg.Descr
 			producers, ok := s.cfg.Producers(id)
 			switch {
 			case image.Partition(id) == nil || metadata.IsReserved(q.Topic):
-				p.ErrorCode, producers = kerr.UnknownTopicOrPartition.Code, nil
+				p.ErrorCode = kerr.UnknownTopicOrPartition.Code
+				producers = nil
 			case !s.mayRead(c, q.Topic):
-				p.ErrorCode, producers = kerr.TopicAuthorizationFailed.Code, nil
+				p.ErrorCode = kerr.TopicAuthorizationFailed.Code
+				producers = nil
 			case !ok:
 				p.ErrorCode = kerr.NotLeaderForPartition.Code
 			}
 			for _, a := range producers {
 				x := kmsg.NewDescribeProducersResponseTopicPartitionActiveProducer()
-				x.ProducerID, x.ProducerEpoch, x.LastSequence = a.ID, int32(a.Epoch), a.LastSequence
+				x.ProducerID = a.ID
+				x.ProducerEpoch = int32(a.Epoch)
+				x.LastSequence = a.LastSequence
 				p.ActiveProducers = append(p.ActiveProducers, x)
 			}
 			t.Partitions = append(t.Partitions, p)

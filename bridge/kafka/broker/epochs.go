@@ -64,7 +64,9 @@ func (s *Server) endOfEpoch(ctx context.Context, c *client, image *metadata.Imag
 	if resp != nil && len(resp.Topics) == 1 && len(resp.Topics[0].Partitions) == 1 {
 		return resp.Topics[0].Partitions[0]
 	}
-	p.ErrorCode, p.LeaderEpoch, p.EndOffset = kerr.NotLeaderForPartition.Code, -1, -1
+	p.ErrorCode = kerr.NotLeaderForPartition.Code
+	p.LeaderEpoch = -1
+	p.EndOffset = -1
 	return p
 }
 

@@ -28,7 +28,8 @@ const (
 // fetch responds with committed records from the local replica or another gateway, waiting until enough are
 // available.
 func (s *Server) fetch(ctx context.Context, c *client, req *kmsg.FetchRequest, respond func(kmsg.Response)) {
-	earlier, written := c.fetched, make(chan struct{})
+	earlier := c.fetched
+	written := make(chan struct{})
 	c.fetched = written
 	c.Go(func() {
 		if earlier != nil { // keep at most one response per client in memory
@@ -61,7 +62,8 @@ func (s *Server) buildFetchResponse(ctx context.Context, c *client, h quota.Prin
 	writing := make(chan struct{}) // closed when this response gets its turn to write, so that read-ahead doesn't delay it
 	hasMore := f.full && !f.failed
 	if hasMore && keepingUp && s.memory.pool.Used() <= maxReadAheadBytes {
-		next, offer := f.next(), make(chan *fetch)
+		next := f.next()
+		offer := make(chan *fetch)
 		c.ahead = offer
 		c.Go(func() { next.readAhead(ctx, writing, offer) })
 	}
@@ -69,7 +71,9 @@ func (s *Server) buildFetchResponse(ctx context.Context, c *client, h quota.Prin
 		if req.SessionEpoch <= epochFirst || p.hasChanged() {
 			resp.partitions = append(resp.partitions, p)
 		}
-		p.sentStart, p.sentHighWatermark, p.gotRecords = p.start, p.highWatermark, p.bytes > 0
+		p.sentStart = p.start
+		p.sentHighWatermark = p.highWatermark
+		p.gotRecords = p.bytes > 0
 		if p.code != 0 {
 			p.sentHighWatermark = -1
 		}
@@ -78,7 +82,8 @@ func (s *Server) buildFetchResponse(ctx context.Context, c *client, h quota.Prin
 		c.fetchSession.rotate()
 	}
 	if slices.ContainsFunc(f.partitions, func(p *partitionResult) bool { return p.code == kerr.UnknownTopicOrPartition.Code }) {
-		c.fetchSession, resp.SessionID = fetchSession{}, 0 // don't let a client fill a session with made-up names
+		c.fetchSession = fetchSession{} // don't let a client fill a session with made-up names
+		resp.SessionID = 0
 	}
 	if resp.records = f.records; f.records != nil {
 		resp.startWrite = func() (end func()) { defer close(writing); return s.turns.take(f.principal) }
@@ -225,7 +230,8 @@ func (f *fetch) read(ctx context.Context) {
 
 // readNext reads the next records of a partition. It returns true if it should be called again.
 func (f *fetch) readNext(ctx context.Context, p *partitionResult) bool {
-	p.highWatermark, p.start = p.log.HighWatermark(), p.log.StartOffset()
+	p.highWatermark = p.log.HighWatermark()
+	p.start = p.log.StartOffset()
 	// A client may know about records that this gateway does not yet know are committed. It receives them
 	// once the local high watermark catches up.
 	if p.next >= p.highWatermark && p.next >= p.start {
@@ -277,8 +283,10 @@ func (f *fetch) readNext(ctx context.Context, p *partitionResult) bool {
 		return false
 	}
 	n = len(f.records) - from
-	p.records, p.bytes = append(p.records, span{from, from + n}), p.bytes+n
-	f.remaining, f.bytes = f.remaining-n, f.bytes+n
+	p.records = append(p.records, span{from, from + n})
+	p.bytes = p.bytes + n
+	f.remaining = f.remaining - n
+	f.bytes = f.bytes + n
 	if corrupt || 2*n < space { // Read may stop at the end of a segment
 		return true
 	}
@@ -289,12 +297,14 @@ func (f *fetch) readNext(ctx context.Context, p *partitionResult) bool {
 // convert rewrites the batches in f.records[from:] in a format that the client understands, and advances
 // p.next past them. It returns false if a batch can't be decoded.
 func (f *fetch) convert(p *partitionResult, from, space int) bool {
-	first, batches := p.next, f.records[from:]
+	first := p.next
+	batches := f.records[from:]
 	p.next = f.server.fixTimestamps(batches, first)
 	switch {
 	case f.version < fetchBatchVersion:
 		set, next, err := messageSet(batches, first, space)
-		f.records, p.next = append(f.records[:from], set...), next
+		f.records = append(f.records[:from], set...)
+		p.next = next
 		if err != nil && len(set) == 0 {
 			p.fail(kerr.CorruptMessage)
 			return false
@@ -306,7 +316,10 @@ func (f *fetch) convert(p *partitionResult, from, space int) bool {
 	return true
 }
 
-func (f *partitionResult) fail(err *kerr.Error) { f.code, f.log = err.Code, nil }
+func (f *partitionResult) fail(err *kerr.Error) {
+	f.code = err.Code
+	f.log = nil
+}
 
 // fixTimestamps fixes the timestamps of records that were stored before the clock was set, just as the drain does.
 // It returns the offset that follows the batches.
@@ -319,7 +332,8 @@ func (s *Server) fixTimestamps(batches []byte, next int64) int64 {
 		if h.ClockUnset() {
 			s.cfg.Shaper.Correct(batches[:h.Size()])
 		}
-		next, batches = h.NextOffset(), batches[h.Size():]
+		next = h.NextOffset()
+		batches = batches[h.Size():]
 	}
 	return next
 }
@@ -342,7 +356,8 @@ func (s *Server) replaceZstd(batches []byte) (out []byte) {
 				batch.Stamp(one, h.BaseOffset, h.LeaderEpoch)
 			}
 		}
-		out, batches = append(out, one...), rest
+		out = append(out, one...)
+		batches = rest
 	}
 	return out
 }

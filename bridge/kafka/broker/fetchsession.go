@@ -65,7 +65,8 @@ func (f *fetchSession) update(req *kmsg.FetchRequest) (partitions []*fetchPartit
 	case epochNone:
 		*f = fetchSession{}
 	case epochFirst:
-		f.id, f.epoch = 1+rand.Int32N(math.MaxInt32), 1
+		f.id = 1 + rand.Int32N(math.MaxInt32)
+		f.epoch = 1
 	case math.MaxInt32:
 		f.epoch = 1
 	default:
@@ -82,7 +83,9 @@ func (f *fetchSession) put(topic string, r *kmsg.FetchRequestTopicPartition) {
 		f.partitions[id] = p
 		f.order = append(f.order, p)
 	}
-	p.offset, p.epoch, p.maxBytes = r.FetchOffset, r.CurrentLeaderEpoch, int(r.PartitionMaxBytes)
+	p.offset = r.FetchOffset
+	p.epoch = r.CurrentLeaderEpoch
+	p.maxBytes = int(r.PartitionMaxBytes)
 }
 
 func (f *fetchSession) forget(topics []kmsg.FetchRequestForgottenTopic) {

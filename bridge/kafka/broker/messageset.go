@@ -36,7 +36,8 @@ func messageSet(batches []byte, first int64, maxSize int) (set []byte, next int6
 			if r.Offset < next {
 				continue
 			}
-			set, next = appendMessage(set, &r), r.Offset+1
+			set = appendMessage(set, &r)
+			next = r.Offset + 1
 			if len(set) >= maxSize {
 				return set, next, nil
 			}

@@ -24,7 +24,9 @@ func (s *Server) metadata(_ context.Context, c *client, req *kmsg.MetadataReques
 	image := s.cfg.Image()
 	v := s.view(c, image)
 	resp := req.ResponseKind().(*kmsg.MetadataResponse)
-	resp.ClusterID, resp.ControllerID, resp.Brokers = &image.Site, int32(v.self), v.brokers(image)
+	resp.ClusterID = &image.Site
+	resp.ControllerID = int32(v.self)
+	resp.Brokers = v.brokers(image)
 	for _, name := range s.requestedTopics(c, req, image) {
 		resp.Topics = append(resp.Topics, v.topic(name, image.Streams[name]))
 	}
@@ -123,8 +125,11 @@ func (v *view) topic(name string, stream *metadata.StreamState) kmsg.MetadataRes
 	for i := range stream.Partitions {
 		state := &stream.Partitions[i]
 		p := kmsg.NewMetadataResponseTopicPartition()
-		p.Partition, p.Leader, p.LeaderEpoch = int32(i), int32(v.leader(state)), state.LeaderEpoch
-		p.Replicas, p.ISR = nodeIDs(state.Replicas), nodeIDs(state.ISR)
+		p.Partition = int32(i)
+		p.Leader = int32(v.leader(state))
+		p.LeaderEpoch = state.LeaderEpoch
+		p.Replicas = nodeIDs(state.Replicas)
+		p.ISR = nodeIDs(state.ISR)
 		t.Partitions = append(t.Partitions, p)
 	}
 	return t

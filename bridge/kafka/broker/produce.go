@@ -35,7 +35,8 @@ type Leader interface {
 // They are advertised anyway, because librdkafka before 2.11 would otherwise send uncompressed batches.
 func (s *Server) produceRoute() kafka.Route {
 	r := route(kmsg.NewPtrProduceRequest, 0, 9, 2*maxProducePartitions, s.produce)
-	r.MaxBytes, r.Memory = maxProduceBytes, kafka.NewRequestMemory("memory for Produce requests", maxProduceBytes, s.reportShortage)
+	r.MaxBytes = maxProduceBytes
+	r.Memory = kafka.NewRequestMemory("memory for Produce requests", maxProduceBytes, s.reportShortage)
 	return r
 }
 
@@ -45,18 +46,22 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 	p := &pendingProduce{client: c, acks: req.Acks, respond: respond, release: c.RequestMemory().Release}
 	p.resp = req.ResponseKind().(*kmsg.ProduceResponse)
 	p.resp.Topics = make([]kmsg.ProduceResponseTopic, len(req.Topics))
-	check, image := batchCheck{version: req.Version, permissions: c.permissions(), user: c.Principal.User, site: s.cfg.Site}, s.cfg.Image()
+	check := batchCheck{version: req.Version, permissions: c.permissions(), user: c.Principal.User, site: s.cfg.Site}
+	image := s.cfg.Image()
 	if check.permissions != nil {
 		check.routes = s.cfg.Routes()
 	}
 	var batches []*replica.Append
 	for i := range req.Topics {
 		in, out := &req.Topics[i], &p.resp.Topics[i]
-		out.Topic, out.Partitions = in.Topic, make([]kmsg.ProduceResponseTopicPartition, len(in.Partitions))
+		out.Topic = in.Topic
+		out.Partitions = make([]kmsg.ProduceResponseTopicPartition, len(in.Partitions))
 		for j := range in.Partitions {
-			response, records := &out.Partitions[j], in.Partitions[j].Records
+			response := &out.Partitions[j]
+			records := in.Partitions[j].Records
 			response.Default()
-			response.Partition, response.BaseOffset = in.Partitions[j].Partition, -1
+			response.Partition = in.Partitions[j].Partition
+			response.BaseOffset = -1
 			response.LogStartOffset = 0 // with -1, Java clients that get UNKNOWN_PRODUCER_ID wait for a more definite response
 			id := metadata.PartitionID{Stream: in.Topic, Partition: response.Partition}
 			err := checkTarget(req, image, id)
@@ -126,7 +131,8 @@ type pendingProduce struct {
 
 // fail records a batch's error. p.mu must be held unless no batch has been sent yet.
 func (p *pendingProduce) fail(response *kmsg.ProduceResponseTopicPartition, err error) {
-	code, text := errcode.Of(err), err.Error()
+	code := errcode.Of(err)
+	text := err.Error()
 	if errors.Is(err, replica.ErrFull) { // clients retry on this code, just as MQTT devices do
 		code = kerr.KafkaStorageError.Code
 	}
@@ -136,7 +142,9 @@ func (p *pendingProduce) fail(response *kmsg.ProduceResponseTopicPartition, err 
 	if ke, ok := errors.AsType[*kerr.Error](err); ok {
 		code = ke.Code
 	}
-	response.ErrorCode, response.ErrorMessage, p.failed = code, &text, true
+	response.ErrorCode = code
+	response.ErrorMessage = &text
+	p.failed = true
 }
 
 func (p *pendingProduce) respondAfter(d time.Duration) {
@@ -154,7 +162,8 @@ func (p *pendingProduce) done(a *replica.Append, response *kmsg.ProduceResponseT
 	case a.Err != nil:
 		p.fail(response, a.Err)
 	default:
-		response.ErrorCode, response.BaseOffset = 0, a.BaseOffset
+		response.ErrorCode = 0
+		response.BaseOffset = a.BaseOffset
 	}
 	p.inflight--
 	last := p.inflight == 0
@@ -169,7 +178,8 @@ func (p *pendingProduce) done(a *replica.Append, response *kmsg.ProduceResponseT
 // error the connection is closed to let the client know.
 func (p *pendingProduce) sendResponse() {
 	p.mu.Lock()
-	resp, failed := p.resp, p.failed
+	resp := p.resp
+	failed := p.failed
 	p.resp = nil
 	if p.timer != nil {
 		p.timer.Stop()
@@ -192,7 +202,9 @@ func (p *pendingProduce) sendResponse() {
 func (s *Server) initProducerID(_ context.Context, _ *client, req *kmsg.InitProducerIDRequest, respond func(kmsg.Response)) {
 	resp := kmsg.NewPtrInitProducerIDResponse()
 	if req.TransactionalID != nil {
-		resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = kerr.TransactionalIDAuthorizationFailed.Code, -1, -1
+		resp.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code
+		resp.ProducerID = -1
+		resp.ProducerEpoch = -1
 	} else {
 		resp.ProducerID = replica.NewClientID()
 	}

@@ -76,8 +76,15 @@ func (f *fetch) adopt(a *fetch) bool {
 	}
 	for _, p := range f.partitions {
 		x := ahead[p.id]
-		p.start, p.highWatermark, p.next, p.records, p.bytes = x.start, x.highWatermark, x.next, x.records, x.bytes
+		p.start = x.start
+		p.highWatermark = x.highWatermark
+		p.next = x.next
+		p.records = x.records
+		p.bytes = x.bytes
 	}
-	f.records, f.memory, f.bytes, f.full = a.records, a.memory, a.bytes, a.full
+	f.records = a.records
+	f.memory = a.memory
+	f.bytes = a.bytes
+	f.full = a.full
 	return true
 }

@@ -44,7 +44,8 @@ func (s *scramExchange) first(message []byte, lookupKeys func(user string) auth.
 		return nil, errSCRAM
 	}
 	s.user = strings.NewReplacer("=2C", ",", "=3D", "=").Replace(user)
-	s.header, s.nonce = parts[0]+","+parts[1]+",", nonce+rand.Text()
+	s.header = parts[0] + "," + parts[1] + ","
+	s.nonce = nonce + rand.Text()
 	s.keys = lookupKeys(s.user)
 	response := fmt.Sprintf("r=%s,s=%s,i=%d", s.nonce, base64.StdEncoding.EncodeToString(s.keys.Salt), s.keys.Iterations)
 	s.messages = bare + "," + response

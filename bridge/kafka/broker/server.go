@@ -142,8 +142,11 @@ func New(cfg Config) *Server {
 	})
 	s.metrics = newCounters(cfg.Metrics)
 	s.quotas.perSecond = cfg.Listener.ClientBytesPerSecond
-	s.checks, s.leaderRequests = newSlots(maxChecks), newSlots(maxLeaderRequests)
-	s.memory, s.turns, s.searches = newRecordMemory(s.reportShortage), newTurns(cfg.Idle), newSlots(maxSearches)
+	s.checks = newSlots(maxChecks)
+	s.leaderRequests = newSlots(maxLeaderRequests)
+	s.memory = newRecordMemory(s.reportShortage)
+	s.turns = newTurns(cfg.Idle)
+	s.searches = newSlots(maxSearches)
 	s.addRoutes()
 	return s
 }

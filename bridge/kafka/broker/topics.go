@@ -119,17 +119,22 @@ func (s *Server) createTopic(ctx context.Context, c *client, t *kmsg.CreateTopic
 		err = s.cfg.CreateStream(ctx, config, s.verifiedUser(c), c.address())
 	}
 	if err != nil {
-		r.ErrorCode, r.ErrorMessage = adminCode(err), new(err.Error())
+		r.ErrorCode = adminCode(err)
+		r.ErrorMessage = new(err.Error())
 		return r
 	}
 	if !validateOnly {
 		s.cfg.Logger.Info("a Kafka client created a stream", "stream", t.Topic, "partitions", config.Partitions,
 			"user", c.auth.identity.Load().user, "peer", c.NetConn().RemoteAddr())
 	}
-	r.NumPartitions, r.ReplicationFactor, r.Configs = config.Partitions, int16(max(1, config.Replicas)), nil
+	r.NumPartitions = config.Partitions
+	r.ReplicationFactor = int16(max(1, config.Replicas))
+	r.Configs = nil
 	for _, k := range topicConfigs {
 		x := kmsg.NewCreateTopicsResponseTopicConfig()
-		x.Name, x.Value, x.Source = k.name, new(k.get(&config)), int8(kmsg.ConfigSourceDynamicTopicConfig)
+		x.Name = k.name
+		x.Value = new(k.get(&config))
+		x.Source = int8(kmsg.ConfigSourceDynamicTopicConfig)
 		r.Configs = append(r.Configs, x)
 	}
 	return r

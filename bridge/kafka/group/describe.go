@@ -23,7 +23,8 @@ func (c *Coordinator) describe(from Client, r *kmsg.DescribeGroupsRequest) kmsg.
 		case g != nil && len(g.members) > 0:
 			g.describe(x)
 		case g != nil || c.hasOffsets(key):
-			x.State, x.ProtocolType = string(empty), consumerProtocol
+			x.State = string(empty)
+			x.ProtocolType = consumerProtocol
 		default:
 			x.State = string(dead)
 		}
@@ -45,7 +46,8 @@ func Distinct(names []string) []string {
 // describe fills in x for a group that has members. Metadata and assignments are available only while the
 // group is stable.
 func (g *group) describe(x *kmsg.DescribeGroupsResponseGroup) {
-	x.State, x.ProtocolType = string(g.state), g.protocolType
+	x.State = string(g.state)
+	x.ProtocolType = g.protocolType
 	if g.state == stable {
 		x.Protocol = g.protocol
 	}
@@ -142,7 +144,8 @@ func subscription(metadata []byte) (topics []string) {
 	if len(metadata) < 2+4 {
 		return nil
 	}
-	n, b := int32(binary.BigEndian.Uint32(metadata[2:])), metadata[2+4:]
+	n := int32(binary.BigEndian.Uint32(metadata[2:]))
+	b := metadata[2+4:]
 	for ; n > 0 && len(b) >= 2; n-- {
 		end := 2 + int(binary.BigEndian.Uint16(b))
 		if end > len(b) {

@@ -25,7 +25,8 @@ type groupRows struct {
 // the most. The groups that committed least recently are deleted first. Active groups go last, and only for
 // the benefit of another principal. It returns false if nothing was deleted.
 func (c *Coordinator) evictGroups(ctx context.Context, epoch int32, writer quota.Principal, changes []table.Change) bool {
-	all, need := c.allRows(changes), c.growth(changes)
+	all := c.allRows(changes)
+	need := c.growth(changes)
 	largest := writer
 	var claims []quota.Claim
 	for _, g := range all {

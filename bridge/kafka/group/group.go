@@ -201,7 +201,10 @@ func (g *group) rebalanceTimeout() (longest time.Duration) {
 // isSaving reports whether the leader has sent the assignments for this generation.
 func (g *group) isSaving() bool { return g.saving == g.generation }
 
-func (g *group) enter(s state) { g.state, g.since = s, time.Now() }
+func (g *group) enter(s state) {
+	g.state = s
+	g.since = time.Now()
+}
 
 // prepareRebalance starts a rebalance, unless one is already waiting for members to join.
 func (c *Coordinator) prepareRebalance(g *group, reason string) {
@@ -351,7 +354,8 @@ func (c *Coordinator) completeJoin(g *group) {
 	for _, m := range g.members {
 		m.assignment = nil
 		if w := m.joinWait; w != nil {
-			m.joinWait, m.knowsID = nil, true
+			m.joinWait = nil
+			m.knowsID = true
 			w.respond(g.joinResponse(w.req.(*kmsg.JoinGroupRequest), m))
 			m.touch()
 		}
@@ -362,7 +366,11 @@ func (c *Coordinator) completeJoin(g *group) {
 // member list.
 func (g *group) joinResponse(req *kmsg.JoinGroupRequest, m *member) *kmsg.JoinGroupResponse {
 	r := req.ResponseKind().(*kmsg.JoinGroupResponse)
-	r.Generation, r.ProtocolType, r.Protocol, r.LeaderID, r.MemberID = g.generation, new(g.protocolType), new(g.protocol), g.leader, m.id
+	r.Generation = g.generation
+	r.ProtocolType = new(g.protocolType)
+	r.Protocol = new(g.protocol)
+	r.LeaderID = g.leader
+	r.MemberID = m.id
 	if m.id != g.leader || g.state == stable {
 		return r
 	}

@@ -189,11 +189,13 @@ func milliseconds(n int32) time.Duration { return time.Duration(n) * time.Millis
 // group's protocol change.
 func (c *Coordinator) replaceStatic(ctx context.Context, g *group, m *member, id string, from Client, r *kmsg.JoinGroupRequest, reply func(kmsg.Response)) {
 	c.failWaiters(m, kerr.FencedInstanceID.Code)
-	leader, before := g.leader, m.protocols
+	leader := g.leader
+	before := m.protocols
 	if g.leader == m.id {
 		g.leader = id
 	}
-	m.id, m.knowsID = id, true
+	m.id = id
+	m.knowsID = true
 	m.update(from, r)
 	if g.state != stable || g.selectProtocol() != g.protocol || !sameSubscription(g, before, m) {
 		c.await(ctx, g, m, r, reply)
@@ -308,7 +310,9 @@ func (c *Coordinator) assign(g *group, r *kmsg.SyncGroupRequest) {
 // syncResponse builds the SyncGroup response with a member's assignment.
 func (g *group) syncResponse(r *kmsg.SyncGroupRequest, m *member) *kmsg.SyncGroupResponse {
 	resp := r.ResponseKind().(*kmsg.SyncGroupResponse)
-	resp.ProtocolType, resp.Protocol, resp.MemberAssignment = new(g.protocolType), new(g.protocol), m.assignment
+	resp.ProtocolType = new(g.protocolType)
+	resp.Protocol = new(g.protocol)
+	resp.MemberAssignment = m.assignment
 	return resp
 }
 

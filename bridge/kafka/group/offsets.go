@@ -33,7 +33,8 @@ func parseOffsetKey(key string) (group, topic string, partition int32, ok bool) 
 	if !hasPrefix || !validLength {
 		return "", "", 0, false
 	}
-	group, rest = rest[:n], rest[n+1:]
+	group = rest[:n]
+	rest = rest[n+1:]
 	slash := strings.LastIndexByte(rest, '/')
 	if slash < 0 {
 		return "", "", 0, false
@@ -177,7 +178,10 @@ func (c *Coordinator) fetchAll(group string, resp *kmsg.OffsetFetchResponse) {
 // offsetFetchEntry builds the OffsetFetch entry for a stored offset. The offset is -1 if value is empty.
 func offsetFetchEntry(partition int32, value []byte) kmsg.OffsetFetchResponseTopicPartition {
 	p := kmsg.NewOffsetFetchResponseTopicPartition()
-	p.Partition, p.Offset, p.LeaderEpoch, p.Metadata = partition, -1, -1, new(string)
+	p.Partition = partition
+	p.Offset = -1
+	p.LeaderEpoch = -1
+	p.Metadata = new(string)
 	if len(value) > 0 {
 		p.Offset, p.LeaderEpoch, *p.Metadata = parseOffsetValue(value)
 	}

@@ -9,7 +9,10 @@ func Rejection(req kmsg.Request, code int16) kmsg.Response {
 	switch resp := resp.(type) {
 	case *kmsg.JoinGroupResponse:
 		r := req.(*kmsg.JoinGroupRequest)
-		resp.ErrorCode, resp.Generation, resp.MemberID, resp.Protocol = code, -1, r.MemberID, new(string)
+		resp.ErrorCode = code
+		resp.Generation = -1
+		resp.MemberID = r.MemberID
+		resp.Protocol = new(string)
 	case *kmsg.SyncGroupResponse:
 		resp.ErrorCode = code
 	case *kmsg.HeartbeatResponse:
@@ -27,7 +30,8 @@ func Rejection(req kmsg.Request, code int16) kmsg.Response {
 	case *kmsg.DescribeGroupsResponse:
 		for _, name := range req.(*kmsg.DescribeGroupsRequest).Groups {
 			x := kmsg.NewDescribeGroupsResponseGroup()
-			x.Group, x.ErrorCode = name, code
+			x.Group = name
+			x.ErrorCode = code
 			resp.Groups = append(resp.Groups, x)
 		}
 	case *kmsg.DeleteGroupsResponse:

@@ -84,7 +84,8 @@ func (c *Coordinator) writeAll(ctx context.Context) {
 // takeWrites dequeues the oldest write and up to maxWriteBytes of further ones. Principals take turns by
 // bytes queued, so one principal's long queue does not delay the others.
 func (c *Coordinator) takeWrites() []*write {
-	before, sums := make(map[*write]int, len(c.writes)), map[quota.Principal]int{}
+	before := make(map[*write]int, len(c.writes))
+	sums := map[quota.Principal]int{}
 	for _, w := range c.writes {
 		before[w] = sums[w.principal]
 		sums[w.principal] += w.size
@@ -101,7 +102,9 @@ func (c *Coordinator) takeWrites() []*write {
 // writeNext applies the next batch of writes. It returns false if the queue is empty.
 func (c *Coordinator) writeNext(ctx context.Context) bool {
 	c.mu.Lock()
-	writes, epoch, age := c.takeWrites(), c.epoch, c.age+1
+	writes := c.takeWrites()
+	epoch := c.epoch
+	age := c.age + 1
 	c.writing = len(writes) > 0
 	c.mu.Unlock()
 	if len(writes) == 0 {
@@ -314,7 +317,8 @@ func (c *Coordinator) forget(g *group) {
 // load reads the stable groups from the table and starts coordinating in the given leader epoch. All session
 // timeouts are reset.
 func (c *Coordinator) load(epoch int32) {
-	groups, age := map[string]*group{}, uint64(0)
+	groups := map[string]*group{}
+	age := uint64(0)
 	for _, value := range c.table.Range(offsetPrefix) {
 		age = max(age, offsetAge(value))
 	}
@@ -330,7 +334,9 @@ func (c *Coordinator) load(epoch int32) {
 	}
 	c.mu.Lock()
 	defer c.unlock()
-	c.epoch, c.groups, c.age = epoch, groups, max(c.age, age)
+	c.epoch = epoch
+	c.groups = groups
+	c.age = max(c.age, age)
 	c.log.Info("this gateway coordinates consumer groups", "groups", len(groups), "epoch", epoch)
 }
 

@@ -52,9 +52,12 @@ func getBytes(tags *kmsg.Tags, tag uint32) (b []byte) {
 // newFetch returns a Fetch request with no partitions and a consumer's replica ID.
 func newFetch(node metadata.NodeID, s replica.FetchSession, wait time.Duration, maxBytes int) *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
-	req.ReplicaState.ID, req.SessionID, req.SessionEpoch = int32(node), s.ID, s.Epoch
+	req.ReplicaState.ID = int32(node)
+	req.SessionID = s.ID
+	req.SessionEpoch = s.Epoch
 	req.MaxWaitMillis = int32(max(0, min(wait, MaxFetchWait)).Milliseconds())
-	req.MinBytes, req.MaxBytes = 1, int32(max(0, min(maxBytes, MaxFetchBytes)))
+	req.MinBytes = 1
+	req.MaxBytes = int32(max(0, min(maxBytes, MaxFetchBytes)))
 	return req
 }
 
@@ -66,11 +69,15 @@ func fetchParams(req *kmsg.FetchRequest) (metadata.NodeID, replica.FetchSession,
 
 func encodeFetchRequest(r *replica.FetchRequest) *kmsg.FetchRequest {
 	req := newFetch(r.Node, r.Session, r.MaxWait, r.MaxBytes)
-	req.ReplicaID, req.ReplicaState.Epoch = int32(r.Node), int64(r.Incarnation)
+	req.ReplicaID = int32(r.Node)
+	req.ReplicaState.Epoch = int64(r.Incarnation)
 	for _, f := range r.Partitions {
 		p := kmsg.NewFetchRequestTopicPartition()
-		p.Partition, p.CurrentLeaderEpoch = f.Partition.Partition, f.LeaderEpoch
-		p.FetchOffset, p.LastFetchedEpoch, p.HighWatermark = f.Offset, f.LastEpoch, f.HighWatermark
+		p.Partition = f.Partition.Partition
+		p.CurrentLeaderEpoch = f.LeaderEpoch
+		p.FetchOffset = f.Offset
+		p.LastFetchedEpoch = f.LastEpoch
+		p.HighWatermark = f.HighWatermark
 		p.PartitionMaxBytes = req.MaxBytes
 		setOffset(&p.UnknownTags, drainedTag, f.Released)
 		if f.HasSubscribers {
@@ -166,11 +173,13 @@ func encodeFetchedPartition(f *replica.FetchedPartition) kmsg.FetchResponseTopic
 	p := kmsg.NewFetchResponseTopicPartition()
 	p.Partition = f.Partition.Partition
 	p.ErrorCode = errcode.Of(f.Err)
-	p.HighWatermark, p.LastStableOffset = f.HighWatermark, f.HighWatermark // the same, since there are no transactions
+	p.HighWatermark = f.HighWatermark
+	p.LastStableOffset = f.HighWatermark // the same, since there are no transactions
 	p.LogStartOffset = f.LogStart
 	p.CurrentLeader.LeaderEpoch = f.LeaderEpoch
 	if d := f.Diverging; d != nil {
-		p.DivergingEpoch.Epoch, p.DivergingEpoch.EndOffset = d.Epoch, d.EndOffset
+		p.DivergingEpoch.Epoch = d.Epoch
+		p.DivergingEpoch.EndOffset = d.EndOffset
 	}
 	setOffset(&p.UnknownTags, drainedTag, f.Released)
 	if len(f.Producers) > 0 {

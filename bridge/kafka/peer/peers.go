@@ -126,7 +126,8 @@ func reject(batches []*replica.Append, err error) {
 
 // finish sets the result of a and calls a.Done.
 func finish(a *replica.Append, base int64, err error) {
-	a.BaseOffset, a.Err = base, err
+	a.BaseOffset = base
+	a.Err = err
 	a.Done(a)
 }
 

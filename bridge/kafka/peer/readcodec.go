@@ -23,7 +23,9 @@ func encodeReadRequest(r *replica.ReadRequest, isolation int8) *kmsg.FetchReques
 	req.IsolationLevel = isolation
 	for _, f := range r.Partitions {
 		p := kmsg.NewFetchRequestTopicPartition()
-		p.Partition, p.FetchOffset, p.HighWatermark = f.Partition.Partition, f.Offset, f.HighWatermark
+		p.Partition = f.Partition.Partition
+		p.FetchOffset = f.Offset
+		p.HighWatermark = f.HighWatermark
 		p.PartitionMaxBytes = int32(max(0, min(f.MaxBytes, MaxFetchBytes)))
 		addToRequest(req, f.Partition.Stream, p)
 	}
@@ -48,8 +50,12 @@ func encodeReadResponse(a *replica.ReadResponse) *kmsg.FetchResponse {
 	for i := range a.Partitions {
 		x := &a.Partitions[i]
 		p := kmsg.NewFetchResponseTopicPartition()
-		p.Partition, p.ErrorCode, p.RecordBatches = x.Partition.Partition, errcode.Of(x.Err), x.Records
-		p.HighWatermark, p.LastStableOffset, p.LogStartOffset = x.HighWatermark, x.HighWatermark, x.LogStart
+		p.Partition = x.Partition.Partition
+		p.ErrorCode = errcode.Of(x.Err)
+		p.RecordBatches = x.Records
+		p.HighWatermark = x.HighWatermark
+		p.LastStableOffset = x.HighWatermark
+		p.LogStartOffset = x.LogStart
 		setOffset(&p.UnknownTags, resumeTag, x.Resume)
 		setOffset(&p.UnknownTags, endOffsetTag, x.End.Offset)
 		setOffset(&p.UnknownTags, endEpochTag, int64(x.End.Epoch))

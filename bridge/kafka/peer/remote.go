@@ -45,7 +45,8 @@ func newRemote(p *Peers, to metadata.Member) *remote {
 	r.backoff = retry.Backoff{Min: minDialBackoff, Max: maxDialBackoff}
 	r.ctx, r.cancel = context.WithCancel(p.ctx)
 	r.sender = sender{remote: r, wake: make(chan struct{}, 1)}
-	r.fetches, r.reads = newFetchPool(r, MaxFetches), newFetchPool(r, MaxReads)
+	r.fetches = newFetchPool(r, MaxFetches)
+	r.reads = newFetchPool(r, MaxReads)
 	return r
 }
 
@@ -97,7 +98,8 @@ func (r *remote) recordDial(err error) {
 		if r.failures > 0 {
 			r.log.Info("reconnected to a gateway", "attempts", r.failures+1)
 		}
-		r.failures, r.next = 0, time.Time{}
+		r.failures = 0
+		r.next = time.Time{}
 		r.backoff.Reset()
 		return
 	}

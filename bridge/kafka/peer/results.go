@@ -104,7 +104,9 @@ func (rs *results) finish(r *result, base int64, code int16, text *string) {
 		return
 	}
 	r.finished = true
-	r.response.BaseOffset, r.response.ErrorCode, r.response.ErrorMessage = base, code, text
+	r.response.BaseOffset = base
+	r.response.ErrorCode = code
+	r.response.ErrorMessage = text
 	id := r.partition()
 	list := rs.pending[id]
 	for ; len(list) > 0 && list[0].finished; list = list[1:] {

@@ -207,7 +207,8 @@ func (s *sender) rejectSent(err error) {
 		batches = append(batches, s.queue.removeAll()...)
 	}
 	if s.stray {
-		err, s.stray = errStrayResult, false
+		err = errStrayResult
+		s.stray = false
 	}
 	s.mu.Unlock()
 	s.reject(batches, err)

@@ -221,7 +221,8 @@ func (c *Config) connectPacket(protocol Protocol, s Session) *packet.Connect {
 		KeepAlive: uint16(s.KeepAlive / time.Second), ClientID: []byte(c.ClientID),
 		HasUserName: c.User != "", UserName: []byte(c.User), HasPassword: c.Password != "", Password: []byte(c.Password)}
 	if s.StateTopic != "" {
-		p.HasWill, p.Will = true, packet.Will{Topic: []byte(s.StateTopic), Payload: []byte(StateDown), QoS: 1, Retain: !s.NoRetain}
+		p.HasWill = true
+		p.Will = packet.Will{Topic: []byte(s.StateTopic), Payload: []byte(StateDown), QoS: 1, Retain: !s.NoRetain}
 	}
 	set := func(id packet.Property, n uint32) {
 		if n > 0 && protocol == V5 {
@@ -253,7 +254,8 @@ func (c *Conn) readConnack() error {
 	if err := p.Decode(v, body); err != nil {
 		return fmt.Errorf("%w: %w", ErrProtocol, err)
 	}
-	c.SessionPresent, c.Properties = p.SessionPresent, p.Properties.Clone()
+	c.SessionPresent = p.SessionPresent
+	c.Properties = p.Properties.Clone()
 	switch {
 	case c.Protocol != V5:
 		return ConnackError(byte(p.Reason))
@@ -272,7 +274,8 @@ func (c *Conn) readConnack() error {
 // or stopping. After such a failure, Negotiate therefore falls back to a later protocol only if the broker
 // accepts it and the preferred protocol fails both before and after that attempt.
 func Negotiate[C any](protocols []Protocol, connect func(Protocol) (C, error), disconnect func(C)) (C, error) {
-	best, rest := protocols[0], protocols[1:]
+	best := protocols[0]
+	rest := protocols[1:]
 	c, err := connect(best)
 	switch {
 	case err == nil || len(rest) == 0:

@@ -26,7 +26,8 @@ const (
 // attach adds a reader that has no tail to the live tail, or queues it for a catch-up tail if it is behind.
 // f.mu must be held.
 func (f *Fanout) attach(pr *partitionReader) {
-	p, r := pr.partition, pr.reader
+	p := pr.partition
+	r := pr.reader
 	if r.isSuspended() {
 		return // resume attaches it later
 	}
@@ -139,7 +140,8 @@ func (t *tail) addWaitingReaders() {
 		if pr.next < next || pr.next > next+t.f.limits.joinRecords {
 			return false
 		}
-		pr.waiting, pr.returning = false, false
+		pr.waiting = false
+		pr.returning = false
 		pr.tail.Store(t)
 		t.members = append(t.members, pr)
 		return true

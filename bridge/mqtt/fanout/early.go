@@ -126,7 +126,8 @@ func (e *earlyMessages) add(m *record.Message, sum uint64, held bool) {
 	if len(e.entries) >= maxEarlyMessages || e.bytes >= maxEarlyBytes || !e.memory.Reserve(m.Size) {
 		e.addGap(entryFull)
 		if time.Since(e.probe.at) >= probeInterval {
-			e.probe.at, e.probe.sum = time.Now(), sum
+			e.probe.at = time.Now()
+			e.probe.sum = sum
 		}
 		return
 	}
@@ -269,7 +270,8 @@ func (e *earlyMessages) clear() {
 		e.free(&e.entries[i])
 	}
 	e.first += uint64(len(e.entries))
-	e.next, e.entries = e.first, nil
+	e.next = e.first
+	e.entries = nil
 }
 
 // deliveredTo returns the messages numbered less than below that were offered to r.
@@ -316,7 +318,8 @@ func (t *tail) isNewcomer(n newcomer) bool {
 // of the first message that was not offered to it.
 func (pr *partitionReader) stopEarly(below uint64) {
 	if pr.early {
-		pr.early, pr.isNew = false, false
+		pr.early = false
+		pr.isNew = false
 		pr.delivered = pr.partition.early.deliveredTo(pr.reader, below)
 	}
 }
@@ -395,7 +398,9 @@ func (t *tail) startEarly() {
 	n := 0
 	for ; n < len(t.newcomers) && t.newcomers[n].after <= first; n++ {
 		if c := t.newcomers[n]; t.isNewcomer(c) {
-			c.early, c.isNew, c.delivered = true, true, nil
+			c.early = true
+			c.isNew = true
+			c.delivered = nil
 		}
 	}
 	if n == 0 {

@@ -99,7 +99,9 @@ func subscriptionSize(filter string) int {
 func (f *Fanout) Join(s Subscriber, client string, saved map[metadata.PartitionID]int64) *Reader {
 	r := &Reader{f: f, s: s, client: client, sessionKey: client, saved: saved, memory: f.c.Memory}
 	if c, ok := s.(Client); ok {
-		r.memory, r.principal, r.sessionKey = c.Memory(), c.Principal(), c.SessionKey()
+		r.memory = c.Memory()
+		r.principal = c.Principal()
+		r.sessionKey = c.SessionKey()
 	}
 	if saved != nil {
 		r.holds = 1
@@ -520,7 +522,8 @@ func (r *Reader) Leave() { r.end() }
 func (r *Reader) end() map[metadata.PartitionID]int64 {
 	r.f.mu.Lock()
 	defer r.f.mu.Unlock()
-	last, all := r.positions(), r.subscriptions
+	last := r.positions()
+	all := r.subscriptions
 	r.subscriptions, r.retained = nil, nil // otherwise each call to remove would scan them, and there may be thousands
 	for _, sub := range all {
 		r.remove(sub)

@@ -235,7 +235,8 @@ type searches struct {
 
 // queueSearch queues a search for the next topics of x. The reader is resumed when the search completes.
 func (f *Fanout) queueSearch(x retainedTopics) {
-	s, principal := &f.searches, x.sub.reader.principal
+	s := &f.searches
+	principal := x.sub.reader.principal
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.pending == nil {
@@ -265,13 +266,15 @@ func (s *searches) next(done bool) (x retainedTopics, ok bool) {
 	defer s.mu.Unlock()
 	if done {
 		principal := s.turns[0]
-		s.turns, s.pending[principal] = s.turns[1:], s.pending[principal][1:]
+		s.turns = s.turns[1:]
+		s.pending[principal] = s.pending[principal][1:]
 		if len(s.pending[principal]) > 0 {
 			s.turns = append(s.turns, principal)
 		}
 	}
 	if len(s.turns) == 0 {
-		s.pending, s.turns = nil, nil
+		s.pending = nil
+		s.turns = nil
 		return x, false
 	}
 	return s.pending[s.turns[0]][0], true
@@ -284,7 +287,8 @@ func (r *retainedTopics) lookUp() {
 		slices.Sort(all)
 		all = all[sort.Search(len(all), func(i int) bool { return all[i] > r.after }):]
 	}
-	r.topics, r.after = slices.Clone(all[:min(len(all), maxTopics)]), ""
+	r.topics = slices.Clone(all[:min(len(all), maxTopics)])
+	r.after = ""
 	if len(all) > maxTopics {
 		r.after = all[maxTopics-1]
 	}

@@ -259,7 +259,8 @@ func (r *Reader) joinShare(sub packet.Subscription, partitions []metadata.Partit
 		s.members = append(s.members, member)
 		s.clearOffline(member.member)
 		if s.evicted {
-			s.creator, s.evicted = by, false
+			s.creator = by
+			s.evicted = false
 		}
 	})
 	if old != nil {

@@ -59,7 +59,8 @@ func (e *shareEntry) hasUnrestricted(now int64) bool {
 
 // updateUnrestricted sets hasUnrestrictedElsewhere from the entries of the other gateways.
 func (s *Share) updateUnrestricted(others map[string]*shareEntry) {
-	found, now := false, s.f.c.Seconds()
+	found := false
+	now := s.f.c.Seconds()
 	for _, e := range others {
 		found = found || e.hasUnrestricted(now)
 	}

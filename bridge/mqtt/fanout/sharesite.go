@@ -173,7 +173,8 @@ func (f *Fanout) releasePreviousProcess() bool {
 	}
 	self, _ := f.c.Site.Gateways()
 	for name, value := range f.ownEntries() {
-		e, old := &shareEntry{}, Share{f: f, name: name}
+		e := &shareEntry{}
+		old := Share{f: f, name: name}
 		if msgpack.Unmarshal(value, e) != nil || len(e.Clients) == 0 && !e.serves() {
 			continue
 		}
@@ -389,7 +390,9 @@ func (s *Share) stop(id metadata.PartitionID, p *sharePosition) {
 	next := p.reader.end()[id]
 	s.positionsMu.Lock()
 	defer s.positionsMu.Unlock()
-	p.reader, p.next, p.stoppedAt = nil, next, time.Now()
+	p.reader = nil
+	p.next = next
+	p.stoppedAt = time.Now()
 }
 
 // takeOver adopts the position of the gateway that last served a partition, and returns the next offset.
@@ -411,7 +414,8 @@ func (p *sharePosition) continueFrom(x *partEntry) {
 	if x.Handovers == p.handovers && startsNoLater {
 		return
 	}
-	p.handovers, p.next = x.Handovers, x.Next
+	p.handovers = x.Handovers
+	p.next = x.Next
 	clear(p.unacked)
 	for _, offset := range x.Unacked {
 		p.unacked[offset] = stateReturned
@@ -446,7 +450,8 @@ func (s *Share) entry(positions map[metadata.PartitionID]*sharePosition, others 
 		x.Unacked = slices.Sorted(maps.Keys(p.unacked))
 		s.positionsMu.Unlock()
 		if len(x.Unacked) > maxUnackedPerEntry/len(positions) { // too many to list, so redeliver everything from the first one on
-			x.Next, x.Unacked = x.Unacked[0], nil
+			x.Next = x.Unacked[0]
+			x.Unacked = nil
 		}
 		e.Parts = append(e.Parts, x)
 	}
@@ -466,7 +471,8 @@ func (s *Share) entry(positions map[metadata.PartitionID]*sharePosition, others 
 			clear(s.offline)
 			e.evicted = true
 		}
-		e.Creator, e.Offline = s.creator, map[string]int64{}
+		e.Creator = s.creator
+		e.Offline = map[string]int64{}
 		for _, client := range firstClients(slices.SortedFunc(maps.Keys(s.offline), s.compareOffline)) {
 			e.Offline[client] = s.offline[client]
 		}
@@ -526,7 +532,9 @@ func (s *Share) save(e *shareEntry, others map[string]*shareEntry) (saved bool) 
 				s.announcedAt = time.Now()
 				time.AfterFunc(propagationDelay, s.f.wakeShares)
 			}
-			s.saved, s.savedAt, s.savedEntry = append([]byte{}, value...), time.Now(), e
+			s.saved = append([]byte{}, value...)
+			s.savedAt = time.Now()
+			s.savedEntry = e
 		}
 	}
 	if e.isUnused() { // its positions are safe in the table

@@ -38,11 +38,13 @@ func (n *treeNode) add(level string) *treeNode {
 	case level == "#":
 		n.hash = child
 	case n.only == nil && n.children == nil:
-		n.name, n.only = level, child
+		n.name = level
+		n.only = child
 	default:
 		if n.children == nil {
 			n.children = map[string]*treeNode{n.name: n.only}
-			n.name, n.only = "", nil
+			n.name = ""
+			n.only = nil
 		}
 		n.children[level] = child
 	}
@@ -56,7 +58,8 @@ func (n *treeNode) drop(level string) {
 	case level == "#":
 		n.hash = nil
 	case n.only != nil:
-		n.name, n.only = "", nil
+		n.name = ""
+		n.only = nil
 	default:
 		delete(n.children, level)
 		if len(n.children) == 0 {
@@ -81,7 +84,8 @@ func (t *tree) insert(sub *subscription) {
 		}
 		n = child
 	}
-	sub.next, n.subs = n.subs, sub
+	sub.next = n.subs
+	n.subs = sub
 	t.size++
 }
 
@@ -106,7 +110,8 @@ func (n *treeNode) remove(sub *subscription, rest string, hasRest bool) {
 	}
 	for at := &n.subs; *at != nil; at = &(*at).next {
 		if *at == sub {
-			*at, sub.next = sub.next, nil
+			*at = sub.next
+			sub.next = nil
 			return
 		}
 	}

@@ -40,7 +40,8 @@ type poller struct {
 // findLogs returns the partitions that exist, along with their logs. The log is nil for a partition that is
 // currently unavailable.
 func (f *Fanout) findLogs(ids []metadata.PartitionID) (exist []metadata.PartitionID, logs []Log) {
-	all, errs := make([]Log, len(ids)), make([]error, len(ids))
+	all := make([]Log, len(ids))
+	errs := make([]error, len(ids))
 	var found sync.WaitGroup
 	f.mu.RLock()
 	for i, id := range ids {
@@ -60,7 +61,8 @@ func (f *Fanout) findLogs(ids []metadata.PartitionID) (exist []metadata.Partitio
 			all[i] = nil
 			f.warnUnavailable(id, errs[i])
 		}
-		exist, logs = append(exist, id), append(logs, all[i])
+		exist = append(exist, id)
+		logs = append(logs, all[i])
 	}
 	return exist, logs
 }
@@ -76,7 +78,8 @@ func (f *Fanout) warnUnavailable(id metadata.PartitionID, err error) {
 // all records of any other partition; see "Route changes" in the package comment.
 func (r *Reader) firstOffsets(filter string, ids []metadata.PartitionID, logs []Log) []int64 {
 	r.f.mu.RLock()
-	saved, old := r.saved, map[metadata.PartitionID]int64{}
+	saved := r.saved
+	old := map[metadata.PartitionID]int64{}
 	if sub := r.find(filter); sub != nil {
 		for _, a := range sub.unavailable {
 			old[a.id] = a.from

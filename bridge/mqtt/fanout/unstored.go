@@ -56,7 +56,8 @@ func (f *Fanout) PublishUnstored(u record.Unstored) {
 		f.c.Missed.Inc()
 		return
 	}
-	q.entries, q.bytes = append(q.entries, unstoredEntry{u, time.Now().Add(maxUnstoredWait)}), q.bytes+u.Message.Size
+	q.entries = append(q.entries, unstoredEntry{u, time.Now().Add(maxUnstoredWait)})
+	q.bytes = q.bytes + u.Message.Size
 	q.length.Add(1)
 	retry.Wake(p.early.added)
 }
@@ -74,7 +75,8 @@ func (q *unstoredQueue) pop(next int64) (m *record.Message, wait time.Duration) 
 		return nil, wait
 	}
 	q.entries[0] = unstoredEntry{}
-	q.entries, q.bytes = q.entries[1:], q.bytes-first.Message.Size
+	q.entries = q.entries[1:]
+	q.bytes = q.bytes - first.Message.Size
 	q.length.Add(-1)
 	return first.Message, 0
 }

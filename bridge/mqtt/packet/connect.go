@@ -47,7 +47,8 @@ func (c *Connect) Decode(body []byte) error {
 		return reader.err
 	}
 	if v := c.Version &^ bridgeBit; v != c.Version && v < V5 {
-		c.Version, c.Bridge = v, true
+		c.Version = v
+		c.Bridge = true
 	}
 	switch {
 	case name != V31.protocolName() && name != V5.protocolName():

@@ -86,7 +86,11 @@ type Properties struct {
 
 // Reset removes all properties.
 func (p *Properties) Reset() {
-	p.set, p.raw, p.userCount, p.cutBytes, p.moreSubscriptions = 0, nil, 0, 0, nil
+	p.set = 0
+	p.raw = nil
+	p.userCount = 0
+	p.cutBytes = 0
+	p.moreSubscriptions = nil
 }
 
 // Empty reports whether there are no properties.

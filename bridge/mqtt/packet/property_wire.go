@@ -174,7 +174,9 @@ func (p *Properties) appendUserProperties(dst []byte) []byte {
 // them, so with MQTT 5 the caller must write them after [Publish.AppendHead].
 func (p *Properties) CutUserProperties() []byte {
 	users := p.appendUserProperties(make([]byte, 0, len(p.raw)))
-	p.raw, p.userCount, p.cutBytes = nil, 0, len(users)
+	p.raw = nil
+	p.userCount = 0
+	p.cutBytes = len(users)
 	return users
 }
 

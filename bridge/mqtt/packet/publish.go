@@ -19,7 +19,9 @@ func (p *Publish) Decode(v Version, flags byte, body []byte) error {
 	if err := checkPublishFlags(flags); err != nil {
 		return err
 	}
-	p.Dup, p.Retain, p.QoS = flags&FlagDup != 0, flags&flagRetain != 0, flags&flagQoS>>1
+	p.Dup = flags&FlagDup != 0
+	p.Retain = flags&flagRetain != 0
+	p.QoS = flags & flagQoS >> 1
 	p.PacketID = 0
 	p.Properties.Reset()
 	c := fieldReader{b: body}

@@ -136,7 +136,9 @@ func (r *Reader) readTruncated(h Header, n int) (Header, []byte, error) {
 		}
 		if r.end >= keep && r.discarded == h.Length-first {
 			body := r.buf[r.start+n : keep : keep]
-			r.start, r.discarded, r.truncating = keep, 0, false
+			r.start = keep
+			r.discarded = 0
+			r.truncating = false
 			h.Truncated = true
 			return h, body, nil
 		}
@@ -237,5 +239,7 @@ func (r *Reader) Close() {
 	if r.budget != nil {
 		r.budget.Release(len(r.buf))
 	}
-	r.buf, r.start, r.end = nil, 0, 0
+	r.buf = nil
+	r.start = 0
+	r.end = 0
 }

@@ -57,7 +57,8 @@ func (s *Subscribe) Decode(v Version, body []byte) error {
 	c := fieldReader{b: body}
 	s.decodeHead(&c, v, inSubscribe)
 	for len(c.b) > 0 && c.err == nil {
-		filter, o := c.text(), Options(c.uint8())
+		filter := c.text()
+		o := Options(c.uint8())
 		if err := checkFilter(filter, o, v); err != nil && c.err == nil {
 			return err
 		}

@@ -145,7 +145,8 @@ func (g *guard) readHeader() error {
 	}
 	g.packet = binary.AppendUvarint(append(g.packet[:0], first), size)
 	g.packet = append(g.packet, make([]byte, size)...)
-	g.length, g.received = int(length), 0
+	g.length = int(length)
+	g.received = 0
 	return nil
 }
 
@@ -179,7 +180,8 @@ func (g *guard) isValid(first byte, body []byte) bool {
 		if !first || len(body) != 2 {
 			return false
 		}
-		flags, code := body[0], body[1]
+		flags := body[0]
+		code := body[1]
 		return flags <= 1 && code <= packets.ErrRefusedNotAuthorised
 	case packets.Pubrel<<4 | 2:
 		return len(body) == 2

@@ -122,7 +122,8 @@ func (r *Relay) receive(ctx context.Context, conn net.Conn) {
 
 // Send queues messages for all other gateways. It never blocks.
 func (r *Relay) Send(all []record.Unstored) {
-	peers, now := r.cfg.Peers(), time.Now()
+	peers := r.cfg.Peers()
+	now := time.Now()
 	frames := make([]frame, len(all))
 	for i, u := range all {
 		frames[i] = frame{encodeFrame(u), now}
@@ -140,7 +141,8 @@ func (r *Relay) Send(all []record.Unstored) {
 				r.cfg.Dropped.Inc()
 				continue
 			}
-			q.frames, q.bytes = append(q.frames, f), q.bytes+len(f.bytes)
+			q.frames = append(q.frames, f)
+			q.bytes = q.bytes + len(f.bytes)
 		}
 		retry.Wake(q.added)
 	}
@@ -206,7 +208,8 @@ func (r *Relay) take(q *queue) (to metadata.Member, frames [][]byte) {
 		}
 		frames = append(frames, f.bytes)
 	}
-	q.frames, q.bytes = nil, 0
+	q.frames = nil
+	q.bytes = 0
 	return q.to, frames
 }
 

@@ -78,7 +78,8 @@ func (i *Index) fillGaps(ctx context.Context) {
 // fillGap writes the range's messages below position that are missing from the table, unless a later record
 // has replaced or deleted them.
 func (i *Index) fillGap(ctx context.Context, r rescuedRange, position int64) error {
-	p, missing := r.log.Partition(), map[string]value{}
+	p := r.log.Partition()
+	missing := map[string]value{}
 	i.rescued.addTo(missing, p, r.from, position)
 	maps.DeleteFunc(missing, func(topic string, v value) bool { return !i.needsWrite(topic, v) })
 	for next := r.to; next < r.log.HighWatermark() && len(missing) > 0; {

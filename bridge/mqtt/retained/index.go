@@ -219,7 +219,8 @@ func (i *Index) reject(topic, reason string) {
 // reportProblem records a message that did not fit, for Problem to report, and logs at most one per minute.
 // i.mu must be held.
 func (i *Index) reportProblem(topic, text string) {
-	i.problem, i.problemAt = fmt.Sprintf("the message on topic %.200q %s", topic, text), time.Now()
+	i.problem = fmt.Sprintf("the message on topic %.200q %s", topic, text)
+	i.problemAt = time.Now()
 	i.limiter.Log("no space", slog.LevelWarn, "mqtt: "+i.problem, "rejected", i.rejected.Get())
 }
 

@@ -17,7 +17,8 @@ func (i *Index) CatchUp(p metadata.PartitionID) error {
 	}
 	i.catchUpMu.Lock()
 	defer i.catchUpMu.Unlock()
-	end, next := log.HighWatermark(), i.caughtUp[p]
+	end := log.HighWatermark()
+	next := i.caughtUp[p]
 	if next > end { // the log has been reset
 		next = 0
 	}

@@ -63,7 +63,8 @@ func (i *Index) Rescue(log *segstore.Log, start int64) {
 	case r.to == 0:
 		r.from, r.to = first, first
 	case r.to < first:
-		r.to, r.hasGap = first, true
+		r.to = first
+		r.hasGap = true
 	}
 	for r.to < start {
 		found, next, err := i.collect(p, log, r.to, start)
@@ -105,7 +106,8 @@ func (i *Index) pruneRescued() {
 		}
 		if position >= one.to || i.c.Store.Log(p) != one.log {
 			delete(r.ranges, p)
-			r.changed, r.needsRewrite = true, true
+			r.changed = true
+			r.needsRewrite = true
 			continue
 		}
 		keepFrom[p] = position
@@ -116,7 +118,8 @@ func (i *Index) pruneRescued() {
 			r.bytes -= table.SizeOf(topic, v)
 			delete(r.values, topic)
 			delete(r.unsaved, topic)
-			r.changed, r.needsRewrite = true, true
+			r.changed = true
+			r.needsRewrite = true
 		}
 	}
 }
@@ -173,7 +176,9 @@ func (r *rescued) takeChanges() (f *rescueFile, complete bool) {
 	for p, one := range r.ranges {
 		f.Ranges = append(f.Ranges, savedRange{Partition: p, Log: one.log.Number(), From: one.from, To: one.to, HasGap: one.hasGap})
 	}
-	r.unsaved, r.changed, r.needsRewrite = map[string]value{}, false, false
+	r.unsaved = map[string]value{}
+	r.changed = false
+	r.needsRewrite = false
 	return f, complete
 }
 
@@ -205,7 +210,8 @@ func (i *Index) loadRescued() {
 	if len(i.c.Store.State().Get(inMemoryKey)) > 0 {
 		i.c.Logger.Warn("mqtt: retained messages may be missing: they were only in memory when the gateway stopped", incident.StateLost.Attr())
 	}
-	r.changed, r.needsRewrite = true, true
+	r.changed = true
+	r.needsRewrite = true
 }
 
 // put stores a value unless a newer one exists. It returns false if there is no space.
@@ -220,7 +226,9 @@ func (r *rescued) put(topic string, v value) bool {
 	if bytes > MaxTableBytes {
 		return false
 	}
-	r.values[topic], r.unsaved[topic], r.bytes = v, v, bytes
+	r.values[topic] = v
+	r.unsaved[topic] = v
+	r.bytes = bytes
 	return true
 }
 
@@ -264,7 +272,8 @@ func (r *rescued) rangeFor(log *segstore.Log) rescuedRange {
 func (r *rescued) setRange(last rescuedRange) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.ranges[last.log.Partition()], r.changed = last, true
+	r.ranges[last.log.Partition()] = last
+	r.changed = true
 	retry.Wake(r.added)
 }
 

@@ -61,7 +61,8 @@ func (d *rescueFiles) read(fn func(*rescueFile)) error {
 		if parseErr != nil || e.IsDir() { // not ours
 			continue
 		}
-		d.names, d.last = append(d.names, e.Name()), max(d.last, number)
+		d.names = append(d.names, e.Name())
+		d.last = max(d.last, number)
 		if digits != e.Name() { // a temporary file that package atomicfile left behind in a power failure
 			continue
 		}
@@ -117,7 +118,8 @@ func (d *rescueFiles) add(f *rescueFile) error {
 // replace writes a file that contains all values, unless there is nothing to save, and then removes the older
 // files.
 func (d *rescueFiles) replace(f *rescueFile) error {
-	older, olderBytes := len(d.names), d.bytes
+	older := len(d.names)
+	olderBytes := d.bytes
 	if len(f.Ranges) > 0 {
 		if err := d.add(f); err != nil && len(f.Values) > 0 { // failing to write only ranges must not keep obsolete files on a full disk
 			return err

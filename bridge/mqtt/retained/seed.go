@@ -19,14 +19,16 @@ import (
 //
 // Errors come from writing to the table, and Seed may be retried.
 func (i *Index) Seed(ctx context.Context, messages []*record.Message, replaces bool) error {
-	positions, found := map[metadata.PartitionID]table.Change{}, map[metadata.PartitionID]map[string]value{}
+	positions := map[metadata.PartitionID]table.Change{}
+	found := map[metadata.PartitionID]map[string]value{}
 	for _, m := range messages {
 		p := m.Partition
 		if found[p] == nil {
 			// If the local table is behind or changes concurrently, writing this position makes the leader
 			// reread the newer records.
 			position, _ := i.position(p)
-			positions[p], found[p] = positionChange(p, position), map[string]value{}
+			positions[p] = positionChange(p, position)
+			found[p] = map[string]value{}
 		}
 		m.Offset = -1
 		if log := i.c.Store.Log(p); replaces && log != nil {

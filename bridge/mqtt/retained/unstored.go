@@ -20,7 +20,9 @@ const unstoredWriteInterval = 200 * time.Millisecond
 func (i *Index) RetainUnstored(u record.Unstored) {
 	v := encode(u.Message, kindOf(u.Message))
 	h, rest := v.header()
-	h.flags, h.partition, h.offset = h.flags|flagUnstored, u.Partition, u.Before-1
+	h.flags = h.flags | flagUnstored
+	h.partition = u.Partition
+	h.offset = u.Before - 1
 	v = append(h.append(nil), rest...)
 
 	i.mu.Lock()

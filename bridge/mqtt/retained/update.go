@@ -70,7 +70,8 @@ func (i *Index) Run(ctx context.Context) error {
 	var writer sync.WaitGroup
 	defer writer.Wait()
 	writer.Go(func() { i.writeUnstored(ctx) })
-	swept, pruned := time.Now(), time.Time{}
+	swept := time.Now()
+	pruned := time.Time{}
 	var positions []byte
 	for ctx.Err() == nil {
 		for _, log := range i.c.Store.Logs() {
@@ -79,7 +80,8 @@ func (i *Index) Run(ctx context.Context) error {
 		now := i.positions()
 		isPruneDue := !bytes.Equal(now, positions) || time.Since(pruned) >= pruneInterval
 		if isPruneDue {
-			positions, pruned = now, time.Now()
+			positions = now
+			pruned = time.Now()
 			i.prune()
 		}
 		i.fillGaps(ctx)
@@ -156,7 +158,8 @@ func (i *Index) isDue(log *segstore.Log, g *progress) bool {
 		position = rescued.from
 	}
 	if g.saved < 0 || known && position != g.saved { // another gateway was the leader, or its update arrived late
-		g.next, g.saved = position, position
+		g.next = position
+		g.saved = position
 		return position != log.HighWatermark()
 	}
 	if g.saved < min(rescued.to, log.HighWatermark()) { // gateways keep their rescued messages until the position has passed them
@@ -171,7 +174,8 @@ func (i *Index) isDue(log *segstore.Log, g *progress) bool {
 	}
 	written := i.c.Store.Stats().BytesWritten
 	if g.since.IsZero() {
-		g.since, g.written = now, written
+		g.since = now
+		g.written = written
 	}
 	interval := updateInterval
 	if c, ok := i.c.Store.Stream(log.Partition().Stream); ok && c.RetentionTime > 0 {
@@ -300,7 +304,8 @@ func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 			delete(found, topic)
 		}
 	}
-	written, hasMessages := i.c.Store.Stats().BytesWritten, len(found) > 0
+	written := i.c.Store.Stats().BytesWritten
+	hasMessages := len(found) > 0
 	hasGap := g.gapEnd > 0
 	if hasGap {
 		if err := i.putAll(ctx, []table.Change{gapChange(p, max(g.gapEnd, i.gapEnd(p)))}); err != nil {
@@ -326,7 +331,9 @@ func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 		if len(omitted) > 0 {
 			return i.put(ctx, p, g, omitted, next)
 		}
-		g.saved, g.savedAt, g.gapEnd = next, written, 0
+		g.saved = next
+		g.savedAt = written
+		g.gapEnd = 0
 	}
 	g.next = next
 	return nil
@@ -336,7 +343,8 @@ func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 // they were read, if given. A write that arrives late therefore moves the position back, and the new leader
 // rereads all later records; see Ordering in doc.go.
 func (i *Index) putMessages(ctx context.Context, found map[string]value, position ...table.Change) error {
-	freeing, small := i.freeSpace(found), []table.Change{}
+	freeing := i.freeSpace(found)
+	small := []table.Change{}
 	writes := [][]table.Change{freeing}
 	for topic, v := range found {
 		if len(v) > maxSmallBytes { // two of them may not fit in one segment
@@ -440,7 +448,9 @@ func (i *Index) reset(ctx context.Context, log *segstore.Log, g *progress) error
 	if err := i.putAll(ctx, changes); err != nil {
 		return err
 	}
-	g.next, g.saved, g.gapEnd = start, start, 0
+	g.next = start
+	g.saved = start
+	g.gapEnd = 0
 	return nil
 }
 

@@ -87,10 +87,12 @@ func (v value) header() (p valueHeader, rest []byte) {
 	}
 	r := reader{v[1:]}
 	p.partition.Partition = int32(r.number())
-	p.offset, p.time = r.number(), r.number()
+	p.offset = r.number()
+	p.time = r.number()
 	p.partition.Stream = string(r.text())
 	if r.b != nil {
-		p.kind, p.flags = v[0]&kindMask, v[0]&^kindMask
+		p.kind = v[0] & kindMask
+		p.flags = v[0] &^ kindMask
 	}
 	return p, r.b
 }
@@ -157,7 +159,8 @@ func (r *reader) text() (s []byte) {
 		r.b = nil
 		return nil
 	}
-	s, r.b = r.b[:n], r.b[n:]
+	s = r.b[:n]
+	r.b = r.b[n:]
 	return s
 }
 
@@ -207,7 +210,8 @@ func (v value) message(topic string) *record.Message {
 		Time: time.UnixMilli(p.time), ClockUnset: p.flags&flagClockUnset != 0, Properties: publish.Properties, Command: v.command(),
 		Partition: p.partition, Offset: p.offset, Size: record.Overhead + len(topic) + len(v)}
 	if v.isUnstored() {
-		m.Partition, m.Offset = metadata.PartitionID{}, 0
+		m.Partition = metadata.PartitionID{}
+		m.Offset = 0
 	}
 	m.SetExpires()
 	return m

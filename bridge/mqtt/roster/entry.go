@@ -124,7 +124,8 @@ func (e *Entry) isUnexpected(now time.Duration) bool {
 	if e.Connected || e.Excused || e.isObserver() {
 		return false
 	}
-	died, overdue := !e.Expected && e.wasActive(), now-e.Seen > lateSleeps*e.Sleep
+	died := !e.Expected && e.wasActive()
+	overdue := now-e.Seen > lateSleeps*e.Sleep
 	switch {
 	case e.Regular >= minRegular:
 		return overdue
@@ -168,14 +169,19 @@ func (e *Entry) isExpired(now time.Duration) bool {
 
 // follow copies the client's history from its previous entry to that of its new connection.
 func (e *Entry) follow(previous *Entry) {
-	e.First, e.Topic, e.Stays = previous.First, previous.Topic, previous.Stays
-	e.Sleep, e.Regular = previous.Sleep, previous.Regular
+	e.First = previous.First
+	e.Topic = previous.Topic
+	e.Stays = previous.Stays
+	e.Sleep = previous.Sleep
+	e.Regular = previous.Regular
 	if previous.Connected {
-		e.Reason, e.Ended = "reconnected: "+previous.Gateway+" had failed, or had not noticed that it was gone", e.Since
+		e.Reason = "reconnected: " + previous.Gateway + " had failed, or had not noticed that it was gone"
+		e.Ended = e.Since
 		e.Stays = e.Stays || e.Since-previous.Since >= establishedAfter
 		return
 	}
-	e.Reason, e.Ended = previous.Reason, previous.Ended
+	e.Reason = previous.Reason
+	e.Ended = previous.Ended
 	e.learnSleep(e.Since - previous.Seen)
 }
 
@@ -187,7 +193,8 @@ func (e *Entry) learnSleep(slept time.Duration) {
 	case e.Regular > minRegular:
 		e.Regular = minRegular
 	default:
-		e.Sleep, e.Regular = slept, 0
+		e.Sleep = slept
+		e.Regular = 0
 	}
 }
 
@@ -199,15 +206,21 @@ func (e *Entry) end(now time.Duration, how End) {
 	if wasAttempt {
 		how.Reason = cmp.Or(e.Reason, how.Reason)
 	}
-	e.Connected, e.Ended, e.Seen = false, now, max(e.Since, now-how.Silence)
+	e.Connected = false
+	e.Ended = now
+	e.Seen = max(e.Since, now-how.Silence)
 	e.Stays = e.Stays || e.Seen-e.Since >= establishedAfter
 	hasPassingID := e.hasGeneratedID() || e.mayBeRun()
 	// Such as a mosquitto_pub that was interrupted while it waited for its PUBACK.
 	wasOneShot := how.Messages == 1 && hasPassingID && !e.HasWill
-	e.Reason, e.Expected = how.Reason, how.Expected || wasOneShot
+	e.Reason = how.Reason
+	e.Expected = how.Expected || wasOneShot
 }
 
 // shift converts the entry's times to those of another roster.
 func (e *Entry) shift(by time.Duration) {
-	e.First, e.Since, e.Seen, e.Ended = e.First+by, e.Since+by, e.Seen+by, e.Ended+by
+	e.First = e.First + by
+	e.Since = e.Since + by
+	e.Seen = e.Seen + by
+	e.Ended = e.Ended + by
 }

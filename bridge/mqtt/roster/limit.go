@@ -44,7 +44,8 @@ func (r *Roster) trim(now time.Duration, p pool) {
 	var size int64
 	for _, e := range r.entries {
 		if !e.Connected && poolOf(e) == p {
-			members, size = append(members, e), size+e.size()
+			members = append(members, e)
+			size = size + e.size()
 		}
 	}
 	evict := func(e *Entry) {

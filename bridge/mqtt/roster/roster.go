@@ -65,7 +65,8 @@ func (r *Roster) Publish(e *Entry, topic []byte) {
 		e.topics = append(e.topics, string(topic))
 	}
 	if !e.hasPublished {
-		e.Topic, e.hasPublished = max(1, crc32.ChecksumIEEE(topic)), true
+		e.Topic = max(1, crc32.ChecksumIEEE(topic))
+		e.hasPublished = true
 		r.version.Changes++
 	}
 }
@@ -179,7 +180,9 @@ func (r *Roster) device(e *Entry, at time.Time) status.Device {
 		d.SleepSeconds = int64(e.Sleep.Round(time.Second) / time.Second)
 	}
 	if !e.Connected {
-		d.Seen, d.Absence, d.LastGateway = wall(e.Seen), e.absence(now), e.Gateway
+		d.Seen = wall(e.Seen)
+		d.Absence = e.absence(now)
+		d.LastGateway = e.Gateway
 		d.Script = e.script(now)
 	}
 	return d
@@ -193,7 +196,9 @@ const reconnectGrace = 15 * time.Second
 func (r *Roster) Missing(n int) (total int, first []status.Device) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	at, now, grace := time.Now(), r.now(), reconnectGrace+r.syncInterval()
+	at := time.Now()
+	now := r.now()
+	grace := reconnectGrace + r.syncInterval()
 	var missing []*Entry
 	for _, e := range r.entries {
 		if e.isMissing(now, grace) {
@@ -230,7 +235,9 @@ func (r *Roster) Forget(id string) (found bool) {
 	defer r.mu.Unlock()
 	for _, e := range r.entries {
 		if e.ID == id && !e.Connected && !e.Forgotten {
-			e.Forgotten, e.Excused, found = true, true, true
+			e.Forgotten = true
+			e.Excused = true
+			found = true
 			r.version.Changes++
 		}
 	}

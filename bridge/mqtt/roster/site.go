@@ -75,7 +75,8 @@ func (r *Roster) Snapshot(known Version) Snapshot {
 func (r *Roster) Merge(gateway string, known Version, s Snapshot) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	now, p := r.now(), r.peers[gateway]
+	now := r.now()
+	p := r.peers[gateway]
 	if p != nil && p.version.Run != s.Version.Run {
 		r.presumeLost(gateway, gateway+" restarted")
 		p = nil
@@ -85,11 +86,13 @@ func (r *Roster) Merge(gateway string, known Version, s Snapshot) {
 		r.peers[gateway] = p
 	}
 	r.traffic.arrived = r.traffic.arrived || s.Received > p.received
-	p.at, p.received = now, s.Received
+	p.at = now
+	p.received = s.Received
 	if s.Version == known {
 		return
 	}
-	p.version, p.ownChanges = s.Version, r.version.Changes
+	p.version = s.Version
+	p.ownChanges = r.version.Changes
 	connected := map[key]bool{}
 	for _, e := range s.Entries {
 		e.shift(now - s.Now)
@@ -107,7 +110,8 @@ func (r *Roster) Merge(gateway string, known Version, s Snapshot) {
 
 // mergeEntry adds an entry from the snapshot of sender, unless the roster knows better. r.mu must be held.
 func (r *Roster) mergeEntry(sender string, theirs *Entry) {
-	ours, take := r.entries[theirs.key()], false
+	ours := r.entries[theirs.key()]
+	take := false
 	switch {
 	case ours == nil:
 		take = true
@@ -120,8 +124,10 @@ func (r *Roster) mergeEntry(sender string, theirs *Entry) {
 			r.version.Changes++ // it may also be connected to a third gateway: see Known
 		}
 	case ours.Connection == theirs.Connection:
-		ours.Excused, ours.Forgotten = ours.Excused || theirs.Excused, ours.Forgotten || theirs.Forgotten
-		theirs.Excused, theirs.Forgotten = ours.Excused, ours.Forgotten
+		ours.Excused = ours.Excused || theirs.Excused
+		ours.Forgotten = ours.Forgotten || theirs.Forgotten
+		theirs.Excused = ours.Excused
+		theirs.Forgotten = ours.Forgotten
 		take = ours.Presumed && !theirs.Presumed
 	default:
 		take = theirs.Seen > ours.Seen

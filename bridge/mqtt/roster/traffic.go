@@ -35,7 +35,8 @@ func dayOf(t time.Duration) int64 { return int64(t / (24 * time.Hour)) }
 
 func (t *traffic) poll(now time.Duration, received int64, hasPublisher bool) {
 	arrived := t.arrived || received > t.received
-	t.received, t.arrived = received, false
+	t.received = received
+	t.arrived = false
 	if !arrived {
 		return
 	}
@@ -46,7 +47,8 @@ func (t *traffic) poll(now time.Duration, received int64, hasPublisher bool) {
 	if hasPublisher {
 		weight = publisherEvidence
 	}
-	t.last, t.evidence = now, min(t.evidence+weight, steadyEvidence)
+	t.last = now
+	t.evidence = min(t.evidence+weight, steadyEvidence)
 }
 
 func (t *traffic) addPause(day int64, pause time.Duration) {

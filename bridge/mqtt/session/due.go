@@ -39,7 +39,8 @@ func (d *Durable) OfflineClients() iter.Seq[OfflineClient] {
 func (d *Durable) offlineClient(id string) (a OfflineClient, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	e, cl := d.find(id), d.clients[id]
+	e := d.find(id)
+	cl := d.clients[id]
 	connectedHere := cl != nil && cl.conn != nil
 	if connectedHere || d.isConnectedElsewhere(e) {
 		return a, false
@@ -156,7 +157,8 @@ func (d *Durable) scheduleAt(id string, at uint64) {
 func (d *Durable) handleDue(id string) {
 	d.mu.Lock()
 	delete(d.due, id)
-	e, cl := d.find(id), d.clients[id]
+	e := d.find(id)
+	cl := d.clients[id]
 	if e == nil || cl != nil && cl.isActive() {
 		d.mu.Unlock()
 		return
@@ -192,18 +194,23 @@ func (d *Durable) adopt(e *entry) {
 		}
 	}
 	e.version = version{opened: e.opened + 1}
-	e.Process, e.Connected, e.Idle, e.Clean = d.process, false, false, false
+	e.Process = d.process
+	e.Connected = false
+	e.Idle = false
+	e.Clean = false
 }
 
 // handleOffline removes an offline client's session if it has expired, publishes its will if that is due, and
 // writes the entry. d.mu must be held on entry, and is unlocked on return.
 func (d *Durable) handleOffline(cl *client) {
-	e, now := &cl.entry, d.clock.now()
+	e := &cl.entry
+	now := d.clock.now()
 	if now >= d.expiresAt(e) {
 		if e.State != nil {
 			d.expired++
 		}
-		e.State, e.Expiry = nil, 0
+		e.State = nil
+		e.Expiry = 0
 	}
 	if e.Will == nil || now < e.EndedAt+e.WillDelay {
 		d.change(cl)

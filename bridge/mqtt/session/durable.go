@@ -126,7 +126,8 @@ func New(c Config) *Durable {
 	}
 	s := &Durable{c: c, process: rand.Uint32(), ready: make(chan struct{}), work: make(chan struct{}, 1),
 		clock: clock{start: time.Now()}, clients: map[string]*client{}, processes: map[uint32]*process{}, due: map[string]uint64{}, oldWills: map[string]*Will{}}
-	s.newOwners, s.ownerWork = map[string]idOwner{}, make(chan struct{}, 1)
+	s.newOwners = map[string]idOwner{}
+	s.ownerWork = make(chan struct{}, 1)
 	s.limit = newLimit("sessions", TableBytes, c.Report)
 	if c.Table != nil {
 		for key := range c.Table.Range("") {

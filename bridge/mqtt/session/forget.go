@@ -27,7 +27,8 @@ func (d *Durable) Forget(ctx context.Context, id string) error {
 		cl, number, err := d.endSession(key)
 		d.mu.Unlock()
 		if cl != nil {
-			known, err = true, d.await(ctx, cl, number)
+			known = true
+			err = d.await(ctx, cl, number)
 		}
 		if err != nil {
 			return err

@@ -115,7 +115,8 @@ func (d *Durable) ClaimID(id string, o Owner, replaces string) {
 		if claim.At < old.At+ms(interval) {
 			return
 		}
-		claim.IsRegular, claim.replaces = true, old.replaces
+		claim.IsRegular = true
+		claim.replaces = old.replaces
 	}
 	d.newOwners[id] = claim
 	retry.Wake(d.ownerWork)

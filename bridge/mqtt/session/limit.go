@@ -36,7 +36,8 @@ func newLimit(resource string, maxBytes int, report func(quota.Shortage)) quota.
 // make space. used is the size of the table, including the changes that are about to be written. d.mu must be
 // held.
 func (d *Durable) admit(cl *client, old, value []byte, used *int) error {
-	growth, fraction := table.SizeOf(cl.id, value)-table.SizeOf(cl.id, old), newEntryFraction
+	growth := table.SizeOf(cl.id, value) - table.SizeOf(cl.id, old)
+	fraction := newEntryFraction
 	if growth <= 0 {
 		return nil
 	}
@@ -66,7 +67,8 @@ func (d *Durable) claim(id string, value []byte, used *int) (quota.Claim, bool) 
 	if stored == nil || e == nil || !e.hasSessionOrWill() {
 		return quota.Claim{}, false
 	}
-	size, rank := table.SizeOf(id, value), int64(e.opened)
+	size := table.SizeOf(id, value)
+	rank := int64(e.opened)
 	if !e.Connected && !e.Resumed {
 		rank += rankAbandoned
 	}
@@ -80,7 +82,8 @@ func (d *Durable) claim(id string, value []byte, used *int) (quota.Claim, bool) 
 func (d *Durable) evict(id string, connected bool) {
 	d.lastRejection.record(id, errQuota)
 	if cl := d.clients[id]; cl != nil && cl.conn != nil {
-		cl.entry.State, cl.entry.Expiry = nil, 0
+		cl.entry.State = nil
+		cl.entry.Expiry = 0
 		d.change(cl)
 		go cl.conn.Evict() // in a goroutine because it locks the connection
 		return

@@ -99,7 +99,9 @@ func (m *Memory) Close(id string, e End) {
 		return
 	}
 	r.offline = true
-	r.state, r.ended, r.takenOver = e.State, e.State == nil || e.Expiry == 0, e.TakenOver
+	r.state = e.State
+	r.ended = e.State == nil || e.Expiry == 0
+	r.takenOver = e.TakenOver
 	expiry := time.Duration(e.Expiry) * time.Second
 	if w := r.client.Will; w != nil && e.Will {
 		delay := min(time.Duration(w.Delay)*time.Second, expiry)

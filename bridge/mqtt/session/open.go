@@ -67,7 +67,8 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 	} else {
 		d.change(cl)
 	}
-	state, number := cl.entry.State, cl.changes
+	state = cl.entry.State
+	number := cl.changes
 	isNew := cl.entry.Clean
 	d.mu.Unlock()
 	if !isNew {
@@ -175,7 +176,8 @@ func (d *Durable) connect(c *Client, old *entry, state []byte) *client {
 	e := entry{Process: d.process, Connected: true, Expiry: c.Expiry, Owner: c.Owner, Will: encodeWill(c.Will), State: state}
 	c.TookOver = c.TookOver || d.isConnectedElsewhere(old)
 	e.TookOver = c.TookOver
-	e.opened, e.Resumed = max(1, d.clock.now()), state != nil
+	e.opened = max(1, d.clock.now())
+	e.Resumed = state != nil
 	if old != nil {
 		e.opened = max(e.opened, old.opened+1)
 	}
@@ -186,13 +188,16 @@ func (d *Durable) connect(c *Client, old *entry, state []byte) *client {
 		e.WillDelay = min(uint64(c.Will.Delay), uint64(c.Expiry)) * 1000
 	}
 	if state == nil {
-		e.Clean, e.Idle = true, true
+		e.Clean = true
+		e.Idle = true
 		if c.Expiry > 0 {
 			e.State = encodeState(&State{})
 		}
 	}
 	cl := d.setEntry(c.Key, &e)
-	cl.conn, cl.successor, cl.takenOver = c, nil, false
+	cl.conn = c
+	cl.successor = nil
+	cl.takenOver = false
 	cl.wasRemote = cl.wasRemote || old != nil && old.Process != d.process
 	delete(d.due, c.Key)
 	return cl
@@ -236,7 +241,8 @@ func (d *Durable) awaitNew(ctx context.Context, cl *client, number int) {
 		return
 	}
 	cl.conn.Expiry = 0
-	cl.entry.Expiry, cl.entry.State = 0, nil
+	cl.entry.Expiry = 0
+	cl.entry.State = nil
 }
 
 var errNotConnected = errors.New("the client is no longer connected to this gateway")
@@ -275,7 +281,8 @@ func (d *Durable) setState(ctx context.Context, cl *client, state func() *State)
 	case cl.entry.State == nil: // the session ends with the connection
 		return 0, v, nil
 	}
-	cl.entry.State, cl.entry.Idle = encoded, false
+	cl.entry.State = encoded
+	cl.entry.Idle = false
 	d.change(cl)
 	return cl.changes, cl.entry.version, nil
 }
@@ -310,7 +317,8 @@ func (d *Durable) Close(id string, end End) {
 		d.mu.Unlock()
 		return
 	}
-	cl.conn, cl.takenOver = nil, end.TakenOver
+	cl.conn = nil
+	cl.takenOver = end.TakenOver
 	if cl.entry.Expiry == 0 { // the session may have been evicted
 		end.Expiry = 0
 	}
@@ -331,9 +339,16 @@ func (d *Durable) Close(id string, end End) {
 	}
 	e := &cl.entry
 	if cl.successor != nil { // the will was published
-		e.opened, e.Will, cl.successor = cl.successor.opened+1, nil, nil
+		e.opened = cl.successor.opened + 1
+		e.Will = nil
+		cl.successor = nil
 	}
-	e.Connected, e.Idle, e.Clean, e.EndedAt, e.State, e.Expiry = false, false, false, d.clock.now(), state, end.Expiry
+	e.Connected = false
+	e.Idle = false
+	e.Clean = false
+	e.EndedAt = d.clock.now()
+	e.State = state
+	e.Expiry = end.Expiry
 	if !end.Will {
 		e.Will = nil
 	}
@@ -357,6 +372,7 @@ func (d *Durable) handOver(cl *client, to *entry, state []byte) {
 	if !e.Clean && state != nil {
 		e.State = state
 	}
-	cl.entry, cl.successor = e, nil
+	cl.entry = e
+	cl.successor = nil
 	d.put(cl)
 }

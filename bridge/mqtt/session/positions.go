@@ -79,7 +79,10 @@ func (d *Durable) saveClients(ctx context.Context) (idle map[*Client]bool, hasPo
 // It returns the sequence number of the change, or 0 if there is none.
 func (d *Durable) saveClient(cl *client, idle map[*Client]bool) (number int, hasPositions bool) {
 	d.mu.Lock()
-	conn, before, wasIdle, state := cl.conn, cl.changes, cl.entry.Idle, cl.entry.State
+	conn := cl.conn
+	before := cl.changes
+	wasIdle := cl.entry.Idle
+	state := cl.entry.State
 	d.mu.Unlock()
 	if conn == nil {
 		return 0, false
@@ -104,7 +107,8 @@ func (d *Durable) saveClient(cl *client, idle map[*Client]bool) (number int, has
 	if isIdle == wasIdle && bytes.Equal(state, cl.entry.State) {
 		return 0, hasPositions
 	}
-	cl.entry.Idle, cl.entry.State = isIdle, state
+	cl.entry.Idle = isIdle
+	cl.entry.State = state
 	d.change(cl)
 	return cl.changes, hasPositions
 }

@@ -55,7 +55,8 @@ func (d *Durable) announceNow(ctx context.Context) error {
 	}
 	p := process{Gateway: d.c.Gateway, Started: d.started, Clock: d.clock.now(), Positions: d.positions}
 	known := d.processWrittenAt > 0
-	d.mustWriteProcess, d.processWrittenAt = false, max(1, p.Clock)
+	d.mustWriteProcess = false
+	d.processWrittenAt = max(1, p.Clock)
 	d.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
@@ -96,7 +97,8 @@ func (d *Durable) loadProcess(key string) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	id, p := uint32(number), &process{}
+	id := uint32(number)
+	p := &process{}
 	value, _ := d.c.Table.Get(key)
 	if len(value) == 0 || value[0] != formatProcess || msgpack.Unmarshal(value[1:], p) != nil {
 		delete(d.processes, id)
@@ -104,7 +106,8 @@ func (d *Durable) loadProcess(key string) {
 	}
 	old := d.processes[id]
 	if old != nil {
-		p.dead, p.diedAt = old.dead, old.diedAt
+		p.dead = old.dead
+		p.diedAt = old.diedAt
 	}
 	d.processes[id] = p
 	isBehind := p.Clock+ms(clockLag) < d.clock.now()
@@ -140,17 +143,20 @@ func (d *Durable) isDead(id uint32) bool {
 // findDead finds the processes that have died since the last tick. Their clients have ReconnectGrace to
 // reconnect.
 func (d *Durable) findDead() {
-	died, old := map[uint32]bool{}, map[uint32]bool{}
+	died := map[uint32]bool{}
+	old := map[uint32]bool{}
 	d.mu.Lock()
 	now := d.clock.now()
 	for id, p := range d.processes {
 		dead := d.isDead(id)
 		if dead && !p.dead {
-			died[id], p.diedAt = true, now
+			died[id] = true
+			p.diedAt = now
 		}
 		p.dead = dead
 		if dead && now >= p.diedAt+ms(deadProcessTTL) {
-			old[id], p.diedAt = true, now // if removing the entry fails, retry after deadProcessTTL
+			old[id] = true
+			p.diedAt = now // if removing the entry fails, retry after deadProcessTTL
 		}
 	}
 	d.mu.Unlock()

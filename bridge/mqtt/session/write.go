@@ -132,7 +132,8 @@ func (d *Durable) takeDirty() (clients []*client, numbers []int, changes []table
 		}
 		switch err := d.admit(cl, old, value, &used); {
 		case err == nil:
-			clients, numbers = append(clients, cl), append(numbers, cl.changes)
+			clients = append(clients, cl)
+			numbers = append(numbers, cl.changes)
 			changes = append(changes, table.Change{Key: cl.id, Value: value})
 		case known:
 			d.handleResult(cl, cl.changes, err)
@@ -189,7 +190,8 @@ func (d *Durable) trackFailure(err error) {
 	switch {
 	case errors.Is(err, context.Canceled): // the gateway is shutting down, and Run retries before it returns
 	case err == nil:
-		d.stalledAt, d.failure = time.Time{}, nil
+		d.stalledAt = time.Time{}
+		d.failure = nil
 	case d.failure == nil:
 		d.markStalled()
 		d.failure = err
@@ -210,7 +212,8 @@ func (d *Durable) retry() {
 		if offline && size > maxUnwrittenBytes {
 			size -= len(cl.entry.State)
 			d.lastRejection.record(cl.id, fmt.Errorf("%w: too many sessions are waiting for space", table.ErrFull))
-			cl.entry.Expiry, cl.entry.WillDelay = 0, 0 // its will is due now
+			cl.entry.Expiry = 0
+			cl.entry.WillDelay = 0 // its will is due now
 			d.scheduleAt(cl.id, 0)
 		}
 		if cl.written < cl.changes {
@@ -243,7 +246,8 @@ func (cl *client) notify() {
 func (d *Durable) await(ctx context.Context, cl *client, number int) error {
 	for {
 		d.mu.Lock()
-		written, err := cl.written >= number, cl.err
+		written := cl.written >= number
+		err := cl.err
 		if cl.outcome == nil {
 			cl.outcome = make(chan struct{})
 		}

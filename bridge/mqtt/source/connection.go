@@ -159,10 +159,13 @@ func (c *connection) isStopped(err error) bool {
 // Present flag from CONNACK.
 func (c *connection) setConnected(present bool) {
 	lost := c.hadSession && !present
-	c.hadSession, c.resumed = !c.config.CleanSession, present
+	c.hadSession = !c.config.CleanSession
+	c.resumed = present
 	c.state.set(func(s *status.BridgeInbound) {
-		s.ConnectedSince, s.SessionPresent = time.Now(), present
-		s.Protocol, c.state.isFromUpstream = string(c.protocol), c.isFromUpstream
+		s.ConnectedSince = time.Now()
+		s.SessionPresent = present
+		s.Protocol = string(c.protocol)
+		c.state.isFromUpstream = c.isFromUpstream
 		if lost {
 			s.SessionsLost++
 		}

@@ -31,7 +31,8 @@ type native struct {
 // useNative installs conn as the transport of c.
 func (c *connection) useNative(conn *client.Conn, send func([]byte) error, end func(clean bool)) *native {
 	n := &native{connection: c, version: conn.Protocol.Version(), send: send, end: end, codes: make(chan []byte, 1)}
-	c.transport, c.protocol = n, conn.Protocol
+	c.transport = n
+	c.protocol = conn.Protocol
 	c.hasIDs = conn.Protocol == client.V5 && conn.Properties.Number(packet.SubscriptionIDAvailable, 1) == 1
 	c.maxQoS = byte(conn.Properties.Number(packet.MaximumQoS, 2))
 	return n

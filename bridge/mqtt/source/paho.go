@@ -45,7 +45,8 @@ func (c *connection) dialPaho(clientCfg *client.Config, protocol client.Protocol
 	o.disconnect = func() { end(nil); conn.Close(true) }
 	o.start = func() {
 		p := &paho{c, conn}
-		c.transport, c.protocol = p, protocol
+		c.transport = p
+		c.protocol = protocol
 		p.publishState(client.StateUp)
 		context.AfterFunc(attempt, func() { c.fail(context.Cause(attempt)) })
 	}
@@ -64,7 +65,8 @@ func (c *connection) handlePaho(m mqtt.Message) {
 
 // subscribe is only ever passed one request, since MQTT 3.1.1 has no subscription identifiers.
 func (p *paho) subscribe(requests ...request) (<-chan []byte, error) {
-	subscriptions, filters := requests[0].subscriptions, map[string]byte{}
+	subscriptions := requests[0].subscriptions
+	filters := map[string]byte{}
 	for _, s := range subscriptions {
 		filters[s.filter] = s.qos
 	}

@@ -27,7 +27,8 @@ type attachment struct {
 // Attach implements client.Subscriber. The previous Receiver must have been detached.
 func (s *Source) Attach(shared client.Shared) client.Receiver {
 	c := newConnection(s.running, s)
-	c.shared, c.isFromUpstream = true, s.isUpstream(s.running)
+	c.shared = true
+	c.isFromUpstream = s.isUpstream(s.running)
 	a := &attachment{native: c.useNative(shared.Conn, shared.Send, func(clean bool) {
 		if !clean {
 			shared.Fail(context.Cause(c.ctx))
@@ -124,7 +125,8 @@ func (e *echoes) expect(p *packet.Publish, now time.Time) {
 	defer e.mu.Unlock()
 	e.expire(now)
 	if e.queued == nil {
-		e.queued, e.pending = map[uint64]int{}, map[uint64]int{}
+		e.queued = map[uint64]int{}
+		e.pending = map[uint64]int{}
 	}
 	hash := echoHash(p)
 	e.queue = append(e.queue, echo{hash, now})

@@ -84,14 +84,16 @@ func (s *snapshots) classify(m *inbound, hasIDs bool) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now, topic := time.Now(), hashBytes(m.Topic)
+	now := time.Now()
+	topic := hashBytes(m.Topic)
 	expected := now.Before(s.until) && len(s.seen) < maxTrackedTopics
 	if hasIDs {
 		expected = slices.ContainsFunc(m.Properties.Subscriptions(), func(id uint32) bool { return id&idSnapshot != 0 })
 	}
 	if _, seen := s.seen[topic]; expected && !seen {
 		track(&s.seen, topic, struct{}{})
-		m.mayBeSnapshot, s.until = true, now.Add(snapshotGap)
+		m.mayBeSnapshot = true
+		s.until = now.Add(snapshotGap)
 	}
 }
 

@@ -27,7 +27,8 @@ func (s *Source) Status() status.BridgeInbound {
 	defer s.state.mu.Unlock()
 	st := s.state.status
 	st.Subscriptions = append([]status.BridgeSubscription{}, st.Subscriptions...) // non-nil, so that it is not encoded as null in JSON
-	st.Connected, st.Error = !st.ConnectedSince.IsZero(), st.Waiting
+	st.Connected = !st.ConnectedSince.IsZero()
+	st.Error = st.Waiting
 	if !st.Connected {
 		st.Error = human.OneLine(st.LastError)
 	}
@@ -37,7 +38,8 @@ func (s *Source) Status() status.BridgeInbound {
 	st.Received = s.state.received.Load()
 	st.Committed = s.state.committed.Load()
 	st.SkippedRetained = s.state.skipped.Load()
-	st.LoopedBack, st.Loop = s.state.returned.Load(), s.loopWarning(client.Protocol(st.Protocol), s.state.isFromUpstream)
+	st.LoopedBack = s.state.returned.Load()
+	st.Loop = s.loopWarning(client.Protocol(st.Protocol), s.state.isFromUpstream)
 	st.Unmatched = s.state.unmatched.Load()
 	st.Rejected = s.state.rejected.Load()
 	st.DroppedQoS0 = s.state.dropped.Load()
@@ -73,7 +75,10 @@ func (s *state) isBlocked() bool {
 
 func (s *state) setDisconnected() {
 	s.set(func(status *status.BridgeInbound) {
-		status.ConnectedSince, status.SessionPresent, status.Subscriptions, status.Waiting = time.Time{}, false, nil, ""
+		status.ConnectedSince = time.Time{}
+		status.SessionPresent = false
+		status.Subscriptions = nil
+		status.Waiting = ""
 	})
 	s.setWindow(nil)
 }

@@ -162,7 +162,8 @@ func (c *connection) subscribeBatch(batch []*subscription, results map[string]st
 		requests[0].options = packet.BridgeOptions
 	}
 	if c.hasIDs {
-		id, first := uint32(idPlain), batch[0]
+		id := uint32(idPlain)
+		first := batch[0]
 		limited := func(filter string) bool {
 			return results[filter].QoS < min(first.qos, c.maxQoS) || !results[filter].Granted
 		}

@@ -61,7 +61,8 @@ func (rs Rules) HasTwoWay() bool {
 
 // MayLoopWith reports whether a bridge with the other rules could bring back what rs sends, to topics that rs sends again.
 func (rs Rules) MayLoopWith(other Rules) bool {
-	readsBack, sendsAgain := false, false
+	readsBack := false
+	sendsAgain := false
 	inbound := other.Inbound()
 	for _, out := range rs.Outbound() {
 		for _, in := range inbound {

@@ -88,7 +88,8 @@ func (c *Conn) Authenticate(user string, isReplacement bool) bool {
 		return c.pool != nil
 	}
 	t.seq++
-	c.user, c.rank = user, t.seq
+	c.user = user
+	c.rank = t.seq
 	full := !isReplacement && int64(len(t.clients.conns)) >= t.clients.Max
 	if full && !t.clients.Admit(c.claim(), t.clients.claims()) {
 		c.user = ""

@@ -58,14 +58,16 @@ func (c *conn) explain(err error) error {
 }
 
 func (c *conn) recordRead(n int) {
-	d, now := c.dialer, time.Now()
+	d := c.dialer
+	now := time.Now()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	c.usage.addRead(n)
 	if !c.isUpstream {
 		return
 	}
-	d.heardAt, d.askedAt = now, time.Time{}
+	d.heardAt = now
+	d.askedAt = time.Time{}
 	if c.roundTrip == 0 && !c.firstWrite.IsZero() {
 		c.roundTrip = now.Sub(c.firstWrite)
 	}
@@ -85,7 +87,9 @@ func (c *conn) Write(b []byte) (int, error) {
 }
 
 func (c *conn) recordWrite(n int) {
-	d, now, pending := c.dialer, time.Now(), progress.Of(c.Conn).Pending
+	d := c.dialer
+	now := time.Now()
+	pending := progress.Of(c.Conn).Pending
 	d.recordRequest(now)
 	d.mu.Lock()
 	defer d.mu.Unlock()

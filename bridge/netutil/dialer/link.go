@@ -91,5 +91,6 @@ func (d *Dialer) recordRequest(now time.Time) {
 func (d *Dialer) recordResponse(now time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.heardAt, d.askedAt = now, time.Time{}
+	d.heardAt = now
+	d.askedAt = time.Time{}
 }

@@ -44,7 +44,8 @@ func (d *Dialer) Traffic() (sent, received int64) {
 		u := &c.usage
 		if u.stale || now.Sub(u.countedAt) >= recountAfter {
 			u.count(progress.Of(c.Conn))
-			u.stale, u.countedAt = false, now
+			u.stale = false
+			u.countedAt = now
 		}
 		sum.add(u.total(c.isIPv6))
 	}
@@ -93,12 +94,14 @@ func (u *usage) count(s progress.State) {
 	}
 	// The differences are correct even if a counter has wrapped around.
 	u.packets.add(traffic{int64(p.Sent - u.last.Sent), int64(p.Received - u.last.Received)})
-	u.last, u.unsent = p, int64(s.Unsent)
+	u.last = p
+	u.unsent = int64(s.Unsent)
 }
 
 // total returns the total size of the connection's IP packets.
 func (u *usage) total(isIPv6 bool) traffic {
-	packets, hasTimestamps := u.packets, u.last.HasTimestamps
+	packets := u.packets
+	hasTimestamps := u.last.HasTimestamps
 	if packets == (traffic{}) {
 		// The handshake, and an ACK for every second packet (RFC 9293, 3.8.6.3).
 		packets = traffic{sent: 2 + u.data.sent + u.data.received/2, received: 1 + u.data.received + u.data.sent/2}

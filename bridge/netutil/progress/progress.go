@@ -75,7 +75,8 @@ func (w *watchdog) check() {
 	}
 	w.unchanged++
 	if acked := Of(w.nc).Acked; acked != w.acked {
-		w.acked, w.unchanged = acked, 0
+		w.acked = acked
+		w.unchanged = 0
 	}
 	if w.unchanged == checks {
 		w.nc.SetWriteDeadline(time.Unix(1, 0))
@@ -138,6 +139,7 @@ func Socket(nc net.Conn) (socket syscall.RawConn, isPlain bool) {
 		if !ok {
 			return nil, false
 		}
-		nc, isPlain = upper.NetConn(), false
+		nc = upper.NetConn()
+		isPlain = false
 	}
 }

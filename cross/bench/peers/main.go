@@ -82,9 +82,12 @@ func parseFlags() (b *bench, s selection, err error) {
 	dir := flag.String("dir", "../../../build/peers-data", "directory for binaries and data, on the disk to test")
 	flag.Parse()
 
-	b.warmup, b.settle = time.Second, 5*time.Second
+	b.warmup = time.Second
+	b.settle = 5 * time.Second
 	if *quick {
-		b.warmup, b.settle, b.duration = 200*time.Millisecond, 200*time.Millisecond, 600*time.Millisecond
+		b.warmup = 200 * time.Millisecond
+		b.settle = 200 * time.Millisecond
+		b.duration = 600 * time.Millisecond
 	}
 	if *binary != "" {
 		b.binaries[cistern] = *binary

@@ -94,7 +94,8 @@ func (p *processes) add(config func(address, data string) string, args ...string
 	if err != nil {
 		return err
 	}
-	p.all, p.addresses = append(p.all, process), append(p.addresses, address)
+	p.all = append(p.all, process)
+	p.addresses = append(p.addresses, address)
 	return nil
 }
 
@@ -165,7 +166,9 @@ func (p *processes) counters() counters {
 	for _, process := range p.all {
 		u, err := process.Usage()
 		c.CPU += u.CPU
-		c.RSS, c.Anonymous, c.PeakRSS = max(c.RSS, u.RSS), max(c.Anonymous, u.Anonymous), max(c.PeakRSS, u.PeakRSS)
+		c.RSS = max(c.RSS, u.RSS)
+		c.Anonymous = max(c.Anonymous, u.Anonymous)
+		c.PeakRSS = max(c.PeakRSS, u.PeakRSS)
 		c.err = errors.Join(c.err, err)
 	}
 	if device, err := rig.DeviceOf(p.dir); err == nil {

@@ -40,7 +40,8 @@ func cisternSite(name string, partitions int) server {
 		if err != nil {
 			return err
 		}
-		gossip, listen := addresses[:members], addresses[members:]
+		gossip := addresses[:members]
+		listen := addresses[members:]
 		for i := range members {
 			extraConfig := fmt.Sprintf("name = \"gateway-%d\"\n[site]\nkey_file = %q\ngossip = %q\nlisten = %q\njoin = [\"%s\"]\n%s",
 				i+1, key, gossip[i], listen[i], strings.Join(gossip, `", "`), streamsConfig(partitions))

@@ -63,7 +63,9 @@ func tables(partitions int) []table {
 		}
 		return all
 	}
-	one, few, many := cell{1, 1, 0}, cell{16, 1, 0}, cell{128, 32, 0}
+	one := cell{1, 1, 0}
+	few := cell{16, 1, 0}
+	many := cell{128, 32, 0}
 	site := cisternSite("cistern", 1)
 	return []table{{
 		name: "single", title: "One gateway",

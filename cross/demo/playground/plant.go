@@ -89,7 +89,8 @@ type plant struct{ devices []*device }
 
 // startPlant starts a device for each model. They are spread over the gateways, and fail over to the others.
 func startPlant(site []*rig.Gateway) *plant {
-	p, started := &plant{}, time.Now()
+	p := &plant{}
+	started := time.Now()
 	for i, m := range models {
 		d := &device{model: m, id: strings.Split(m.topic, "/")[2], started: started}
 		for j := range site {

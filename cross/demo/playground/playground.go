@@ -82,7 +82,8 @@ func (p *playground) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	p.mqtt, p.web = mqtt.Addr().String(), web.Addr().String()
+	p.mqtt = mqtt.Addr().String()
+	p.web = web.Addr().String()
 	admin, err := net.Listen("unix", filepath.Join(dir, adminSocket))
 	if err != nil {
 		return fmt.Errorf("%w (if the path is too long, set TMPDIR=/var/tmp)", err)
@@ -292,7 +293,8 @@ func (p *playground) toggleSensor() string {
 func (p *playground) publish(ctx context.Context) string {
 	value := fmt.Sprintf("%.1f", 21.5+float64(p.published%8)/2)
 	p.published++
-	clientID, broker := fmt.Sprint("you-", p.published), p.mqtt
+	clientID := fmt.Sprint("you-", p.published)
+	broker := p.mqtt
 	go func() {
 		result := fmt.Sprintf("Published %s to %s, and got a PUBACK: it is on at least two disks.", value, ownTopic)
 		if err := publishOnce(broker, clientID, ownTopic, value, publishTimeout); err != nil {

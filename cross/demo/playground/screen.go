@@ -257,7 +257,8 @@ const (
 // readKeys calls press with Ctrl-C and each letter or digit in r, in lower case. It skips escape sequences and
 // pasted text: a command that is pasted into the wrong terminal must not kill gateways and quit.
 func readKeys(r io.Reader, press func(key byte)) {
-	in, pasting := bufio.NewReader(r), false
+	in := bufio.NewReader(r)
+	pasting := false
 	for {
 		key, err := in.ReadByte()
 		switch {

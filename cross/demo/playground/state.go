@@ -78,7 +78,8 @@ func (p *playground) observe(ctx context.Context) {
 
 // observeGateway updates the state of a gateway. It returns its status, or nil if it does not respond.
 func (p *playground) observeGateway(ctx context.Context, i int) *api.Document {
-	g, state := p.site.Gateways[i], &p.state.gateways[i]
+	g := p.site.Gateways[i]
+	state := &p.state.gateways[i]
 	if !g.Running() {
 		if *state != killed && *state != exited {
 			*state = exited

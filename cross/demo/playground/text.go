@@ -71,7 +71,8 @@ func (p *playground) frame() frame {
 		f.health.style = red
 	}
 	for i, g := range p.site.Gateways {
-		name, color := g.Name, red
+		name := g.Name
+		color := red
 		if s.gateways[i] == up {
 			color = green
 			if i == int(p.vip.owner.Load()) {
@@ -82,9 +83,11 @@ func (p *playground) frame() frame {
 			{dim, fmt.Sprintf("MQTT %s   web UI http://%s", g.Address, g.WebAddress)}})
 	}
 
-	uplink, uplinkKey := span{green, "up"}, "cut"
+	uplink := span{green, "up"}
+	uplinkKey := "cut"
 	if p.uplinkCut {
-		uplink, uplinkKey = span{red, "cut"}, "restore"
+		uplink = span{red, "cut"}
+		uplinkKey = "restore"
 	}
 	f.uplink = line{label("uplink"), uplink}
 

@@ -44,7 +44,8 @@ func (p *playground) startStandIn(dir string) (*upstream, error) {
 	})
 	u := &upstream{topic: metadata.DefaultStream, consumer: &consumer{}}
 	err := p.choosePort(p.kafkaPort, func(address string) error {
-		ready, failed := make(chan string, 1), make(chan error, 1)
+		ready := make(chan string, 1)
+		failed := make(chan error, 1)
 		o := fakekafka.Options{Listen: address, Dir: dir, RetentionBytes: standInRetention}
 		running.Go(func() { failed <- fakekafka.Serve(ctx, o, func(address string) { ready <- address }) })
 		select {

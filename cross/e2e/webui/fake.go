@@ -64,7 +64,8 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 		site = fmt.Sprintf("plant-%03d", n/perSite+1)
 	}
 	records := p.backlog(n, now)
-	life, celsius := float64(3+n%40), 48.5+float64(n%9)
+	life := float64(3 + n%40)
+	celsius := 48.5 + float64(n%9)
 	b := api.Backlog{Records: records, Bytes: records * 212, OldestSeconds: float64(records) / 4.2}
 	alarms := api.Backlog{OldestSeconds: -1}
 	r := &api.Report{
@@ -80,7 +81,8 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 	}
 	if p.paused.Load() {
 		warn(api.DrainPaused, fmt.Sprintf("The records of alarms/%d, mqtt/%d are accumulating on disk.", n%perSite, n%perSite))
-		r.Rates.Drained, r.Forecast.State = 0, api.ForecastFilling
+		r.Rates.Drained = 0
+		r.Forecast.State = api.ForecastFilling
 	}
 	if n >= perSite {
 		r.Rates.Drained = r.Rates.Received
@@ -91,26 +93,34 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 		warn(api.DevicesRejected, `The gateway rejected valve-3 (user "valve-3", 10.0.0.217) 12 times: wrong password.`)
 		r.Warnings[len(r.Warnings)-1].Subject = api.Subject{Device: "valve-3", User: "valve-3"}
 	case n%71 == 16:
-		g.State, g.SeenSeconds = fleet.Unresponsive, 5200
+		g.State = fleet.Unresponsive
+		g.SeenSeconds = 5200
 		g.OfflineSince = now.Add(-5200 * time.Second)
 	case n%53 == 20:
 		warn(api.UplinkDown, "The last attempt failed: dial tcp 203.0.113.9:9093: i/o timeout.")
-		r.Uplink, r.Rates.Drained, r.Forecast.State = status.UplinkDown, 0, api.ForecastFilling
+		r.Uplink = status.UplinkDown
+		r.Rates.Drained = 0
+		r.Forecast.State = api.ForecastFilling
 	}
 	return g
 }
 
 // History implements webui.Source.
 func (p *plant) History(site string) (h fleet.History) {
-	gateways, now := p.gateways, time.Now()
+	gateways := p.gateways
+	now := time.Now()
 	if site != "" {
 		gateways = min(gateways, perSite)
 	}
 	for at := now.Add(-24 * time.Hour); !at.After(now); at = at.Add(fleet.HistoryStep) {
-		records, before := perSite*p.backlog(0, at), perSite*p.backlog(0, at.Add(-fleet.HistoryStep))
+		records := perSite * p.backlog(0, at)
+		before := perSite * p.backlog(0, at.Add(-fleet.HistoryStep))
 		in := float32(gateways) * float32(4.2+math.Sin(float64(at.Unix())/9000)/3)
 		out := max(0, in-float32(records-before)/float32(fleet.HistoryStep.Seconds()))
-		h.Times, h.Records, h.In, h.Out = append(h.Times, at.Unix()), append(h.Records, &records), append(h.In, &in), append(h.Out, &out)
+		h.Times = append(h.Times, at.Unix())
+		h.Records = append(h.Records, &records)
+		h.In = append(h.In, &in)
+		h.Out = append(h.Out, &out)
 		h.Partial = append(h.Partial, false)
 	}
 	return h
@@ -127,18 +137,29 @@ func (p *plant) Status() *api.Document {
 		Uplink:  status.Uplink{Kind: "kafka", State: r.Uplink, Since: now.Add(-9 * time.Hour), Brokers: []string{"kafka.example.com:9093"}},
 		Process: api.Process{PID: 612, RSSBytes: 58 << 20, AnonymousBytes: 37 << 20},
 	}
-	d.Storage.UsedBytes, d.Storage.MaxBytes, d.Storage.FreeBytes = 1340<<20, 8<<30, r.FreeBytes
-	d.Storage.BacklogBytes, d.Storage.CapacityBytes, d.Storage.Forecast = 28*r.Backlog.Records, 8064<<20, r.Forecast
+	d.Storage.UsedBytes = 1340 << 20
+	d.Storage.MaxBytes = 8 << 30
+	d.Storage.FreeBytes = r.FreeBytes
+	d.Storage.BacklogBytes = 28 * r.Backlog.Records
+	d.Storage.CapacityBytes = 8064 << 20
+	d.Storage.Forecast = r.Forecast
 	for _, s := range r.Streams {
 		stream := api.Stream{Name: s.Name, Backlog: s.Backlog}
 		for n := range 3 {
 			leader := names[n]
 			part := api.Partition{Partition: int32(n), Backlog: api.Backlog{OldestSeconds: -1}}
-			part.Leader, part.Drainer, part.Replicas, part.ISR, part.Role = leader, leader, names, names, api.RoleFollower
+			part.Leader = leader
+			part.Drainer = leader
+			part.Replicas = names
+			part.ISR = names
+			part.Role = api.RoleFollower
 			part.Cursor = -1
 			if n == 0 {
-				part.Role, part.Cursor, part.State = api.RoleLeader, 7, status.DrainActive
-				part.Backlog, part.RecordsPerSecond = s.Backlog, r.Rates.Drained
+				part.Role = api.RoleLeader
+				part.Cursor = 7
+				part.State = status.DrainActive
+				part.Backlog = s.Backlog
+				part.RecordsPerSecond = r.Rates.Drained
 				part.Followers = []api.Follower{{Name: names[1]}, {Name: names[2], Lag: 3}}
 				if part.Paused = p.paused.Load(); part.Paused {
 					part.State = status.DrainPaused
@@ -159,20 +180,27 @@ func (p *plant) Devices(_ context.Context, q api.DeviceQuery) *api.DeviceList {
 		for n := range 121 {
 			name := fmt.Sprintf("press-%d", n+1)
 			d := status.Device{Client: name, User: "press", Address: fmt.Sprintf("10.0.0.%d", n+11), Connected: n%17 != 3, Seen: now.Add(-time.Duration(n%9) * time.Second), Rate: float64(n%5) / 3}
-			d.Since, d.Protocol, d.KeepAliveSeconds, d.Persistent = now.Add(-9*time.Hour), "3.1.1", 60, true
+			d.Since = now.Add(-9 * time.Hour)
+			d.Protocol = "3.1.1"
+			d.KeepAliveSeconds = 60
+			d.Persistent = true
 			d.Topics = []string{fmt.Sprintf("bremen/line%d/press%d/temp", n/2+1, n+1)}
 			if !d.Connected {
-				d.Seen, d.Absence, d.LastGateway = now.Add(-3*time.Hour), status.AbsenceExpected, "gateway-2"
+				d.Seen = now.Add(-3 * time.Hour)
+				d.Absence = status.AbsenceExpected
+				d.LastGateway = "gateway-2"
 				d.LastDisconnect = status.Disconnect{Time: d.Seen, Reason: "clean disconnect"}
 			}
 			if name == "press-4" {
-				d.Absence, d.LastDisconnect.Reason = status.AbsenceUnexpected, "keep-alive timeout: it sent nothing for 1.5 times its keep alive"
+				d.Absence = status.AbsenceUnexpected
+				d.LastDisconnect.Reason = "keep-alive timeout: it sent nothing for 1.5 times its keep alive"
 			}
 			if q.Client != "" {
 				d.Session = &status.Session{Subscriptions: []status.Subscription{{Filter: "bremen/<b>press</b>/#", QoS: 1}}, Queued: 1204}
 			}
 			if q.Client != "" && d.Connected {
-				d.Session.Queued, d.Session.Incomplete = 0, true
+				d.Session.Queued = 0
+				d.Session.Incomplete = true
 			}
 			if !yield(d) {
 				return

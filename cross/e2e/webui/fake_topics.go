@@ -16,7 +16,8 @@ import (
 // topics returns a browser for the readings of the hour before the plant was started.
 func (p *plant) topics() *topics.Browser {
 	const interval, readings = 10 * time.Second, 360
-	log, online := &tailtest.Log{}, tailtest.Retained{}
+	log := &tailtest.Log{}
+	online := tailtest.Retained{}
 	for press := 1; press <= 6; press++ {
 		topic := fmt.Sprintf("bremen/line%d/press%d/status", (press+1)/2, press)
 		online[topic] = &record.Message{Topic: topic, Payload: []byte("online"), Time: p.started.Add(-76 * time.Hour)}

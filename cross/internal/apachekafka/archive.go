@@ -21,7 +21,8 @@ func (l *Libs) ArchiveClasses(ctx context.Context) error {
 		return err
 	}
 	defer os.RemoveAll(work)
-	list, archive := filepath.Join(work, "classes"), filepath.Join(work, "classes.jsa")
+	list := filepath.Join(work, "classes")
+	archive := filepath.Join(work, "classes.jsa")
 	if err := l.listClasses(ctx, work, list); err != nil {
 		return err
 	}

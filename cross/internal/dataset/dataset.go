@@ -98,7 +98,8 @@ func (s *Set) Split(n int) []*Set {
 	busiestFirst := slices.SortedFunc(maps.Keys(counts), func(a, b string) int {
 		return cmp.Or(counts[b]-counts[a], cmp.Compare(a, b))
 	})
-	totals, deviceOf := make([]int, min(n, len(counts))), map[string]int{}
+	totals := make([]int, min(n, len(counts)))
+	deviceOf := map[string]int{}
 	for _, topic := range busiestFirst {
 		idlest := slices.Index(totals, slices.Min(totals))
 		deviceOf[topic] = idlest

@@ -48,7 +48,9 @@ type item struct {
 }
 
 func newMachine(rng *rand.Rand, name string, start time.Time, utilization float64) *machine {
-	x, y, z := axis(rng), axis(rng), axis(rng)
+	x := axis(rng)
+	y := axis(rng)
+	z := axis(rng)
 	m := &machine{name: name, utilization: utilization, clock: start, items: []item{
 		{"total_time", 0.65, 0.65, counter(rng)},
 		{"auto_time", 0, 0.6, counter(rng)},

@@ -29,7 +29,8 @@ func reportAppendTime(ctx context.Context, cluster *kfake.Cluster, address strin
 		if req.TimeoutMillis == forwardedTimeout || !isUnnumbered(&req) {
 			return nil, nil, false
 		}
-		to, reports := &req.Topics[0], cluster.TopicInfo(metadata.StatusStream)
+		to := &req.Topics[0]
+		reports := cluster.TopicInfo(metadata.StatusStream)
 		if reports == nil || to.Topic != reports.Topic && to.TopicID != reports.TopicID {
 			return nil, nil, false
 		}
@@ -42,7 +43,8 @@ func reportAppendTime(ctx context.Context, cluster *kfake.Cluster, address strin
 			return nil, err, true
 		}
 		resp.Version = r.GetVersion()
-		resp.Topics[0].Topic, resp.Topics[0].TopicID = to.Topic, to.TopicID
+		resp.Topics[0].Topic = to.Topic
+		resp.Topics[0].TopicID = to.TopicID
 		resp.Topics[0].Partitions[0].LogAppendTime = time.Now().UnixMilli()
 		return resp, nil, true
 	})

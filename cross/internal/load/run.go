@@ -134,7 +134,8 @@ func (l Load) connect(n int) (*client, error) {
 	if err != nil {
 		return nil, err
 	}
-	id, topic := fmt.Sprintf("load-%d", n), fmt.Sprintf("plant/line%d/press%d", n%8, n)
+	id := fmt.Sprintf("load-%d", n)
+	topic := fmt.Sprintf("plant/line%d/press%d", n%8, n)
 	return connect(conn, responseTimeout, id, topic, l.InFlight, Records(n, l.payloads(), l.Size))
 }
 

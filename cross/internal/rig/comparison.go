@@ -61,7 +61,8 @@ func SyncTime(dir string) (time.Duration, error) {
 	defer f.Close()
 	block := make([]byte, 4096)
 	_, err = f.Write(block) // not timed, because it allocates the block
-	began, n := time.Now(), time.Duration(0)
+	began := time.Now()
+	n := time.Duration(0)
 	for err == nil && (n == 0 || time.Since(began) < time.Second/2) {
 		_, err = f.WriteAt(block, 0)
 		n++

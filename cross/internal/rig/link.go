@@ -58,7 +58,8 @@ type modem struct {
 func (m *modem) reset(l Link) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.link, m.freeAt = l, time.Time{}
+	m.link = l
+	m.freeAt = time.Time{}
 }
 
 func (m *modem) currentLink() Link {

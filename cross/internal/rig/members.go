@@ -322,7 +322,8 @@ func (s *Site) Leader(ctx context.Context) (*Gateway, error) {
 		}
 		for _, g := range s.Gateways {
 			if n := leads[g.Name]; n > maxLeads {
-				most, maxLeads = g, n
+				most = g
+				maxLeads = n
 			}
 		}
 		if most != nil {

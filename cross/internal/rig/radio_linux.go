@@ -158,7 +158,8 @@ func (r *Radio) carry(to io.Writer, from io.Reader, transmitted *int64, seed uin
 		if err != nil {
 			return
 		}
-		c, now := r.current(), time.Now()
+		c := r.current()
+		now := time.Now()
 		queued := max(0, freeAt.Sub(now))
 		isFull := queued > max(250*time.Millisecond, 2*c.RoundTrip)
 		isIPv4 := buf[0]>>4 == 4 // the kernel also sends IPv6 router solicitations

@@ -164,7 +164,8 @@ func (u *Uplink) accept() {
 func (u *Uplink) proxy(near net.Conn) {
 	defer near.Close()
 	u.mu.Lock()
-	route, cut := u.route, u.cut
+	route := u.route
+	cut := u.cut
 	u.mu.Unlock()
 	if route == nil || !u.register(near) { // registered first, so that Cut also ends a route's read
 		return

@@ -37,7 +37,8 @@ func (c *Upstream) Start() error {
 		<-p.Exited()
 		return fmt.Errorf("the fake Kafka broker exited: %s", p.Output())
 	}
-	c.process, c.address = p, address
+	c.process = p
+	c.address = address
 	return nil
 }
 

@@ -16,7 +16,8 @@ type waitMeter struct {
 func (w *waitMeter) start() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.last, w.max = time.Now(), 0
+	w.last = time.Now()
+	w.max = 0
 }
 
 func (w *waitMeter) acked() {

@@ -160,7 +160,8 @@ func (b *Board) mountCard() error {
 		return err
 	}
 	b.undo = append(b.undo, disk.Close)
-	b.disk, b.Dir = disk, disk.Dir
+	b.disk = disk
+	b.Dir = disk.Dir
 	b.syncTime, err = rig.SyncTime(b.Dir)
 	return err
 }

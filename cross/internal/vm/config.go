@@ -53,9 +53,11 @@ func FreePorts(ports ...int) (map[int]string, error) {
 func (c *Config) complete() error {
 	switch c.Machine {
 	case Virt:
-		c.CPUs, c.Memory = positive(c.CPUs, 2), positive(c.Memory, 512)
+		c.CPUs = positive(c.CPUs, 2)
+		c.Memory = positive(c.Memory, 512)
 	case Pi3:
-		c.CPUs, c.Memory = 4, 1024
+		c.CPUs = 4
+		c.Memory = 1024
 		if c.DeviceTree == "" {
 			return errors.New("vm: a Raspberry Pi 3 needs a device tree")
 		}

@@ -94,7 +94,8 @@ func (v *VM) run() error {
 	if err != nil {
 		return err
 	}
-	v.monitor, v.cmd.ExtraFiles = commands, []*os.File{other}
+	v.monitor = commands
+	v.cmd.ExtraFiles = []*os.File{other}
 	err = v.cmd.Start()
 	other.Close()
 	if err != nil {

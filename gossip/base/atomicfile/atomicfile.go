@@ -73,7 +73,8 @@ func inherit(f *os.File, path string) error {
 	info, err := os.Lstat(path)
 	dir, dirErr := os.Stat(filepath.Dir(path))
 	if errors.Is(err, fs.ErrNotExist) {
-		info, err = dir, nil
+		info = dir
+		err = nil
 	}
 	if err := errors.Join(err, dirErr); err != nil {
 		return err

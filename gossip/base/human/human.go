@@ -23,7 +23,8 @@ func Count[N integer](n N) string {
 	s := fmt.Sprint(n)
 	sign := ""
 	if s[0] == '-' {
-		sign, s = "-", s[1:]
+		sign = "-"
+		s = s[1:]
 	}
 	for i := len(s) - 3; i > 0; i -= 3 {
 		s = s[:i] + "," + s[i:]
@@ -53,9 +54,11 @@ func Rate(perSecond float64) string {
 // Bytes formats a size in powers of 1024, rounded up like `df -h`: 155B, 4.0K, 1.5M, 70G.
 func Bytes(n int64) string {
 	const units = "BKMGTPE"
-	size, unit := float64(n), 0
+	size := float64(n)
+	unit := 0
 	for size >= 1024 {
-		size, unit = size/1024, unit+1
+		size = size / 1024
+		unit = unit + 1
 	}
 	if unit == 0 {
 		return strconv.FormatInt(n, 10) + "B"
@@ -71,7 +74,8 @@ func Bytes(n int64) string {
 
 // Age formats d with its two largest units: 45s, 3m, 2h5m, 3d4h.
 func Age(d time.Duration) string {
-	minutes, hours := int(d.Minutes()), int(d.Hours())
+	minutes := int(d.Minutes())
+	hours := int(d.Hours())
 	switch {
 	case d < time.Minute:
 		return fmt.Sprintf("%ds", int(d.Seconds()))

@@ -102,7 +102,8 @@ func (r *Recorder) add(kind Kind, text string) {
 	defer r.mu.Unlock()
 	i := slices.IndexFunc(r.all, func(known Incident) bool { return known.Kind == kind })
 	if i < 0 {
-		i, r.all = len(r.all), append(r.all, Incident{})
+		i = len(r.all)
+		r.all = append(r.all, Incident{})
 	}
 	r.all[i] = Incident{Kind: kind, Count: r.all[i].Count + 1, Text: text, at: time.Now()}
 }

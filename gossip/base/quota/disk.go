@@ -212,8 +212,11 @@ func (f *Disk) Run(ctx context.Context, freeSpace func(ctx context.Context, atMo
 func (f *Disk) update(available int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	counted, before, since := f.max/countedDivisor, f.available, time.Since(f.measuredAt)
-	f.available, f.measuredAt = available, time.Now()
+	counted := f.max / countedDivisor
+	before := f.available
+	since := time.Since(f.measuredAt)
+	f.available = available
+	f.measuredAt = time.Now()
 	if available == counted {
 		clear(f.accounts)
 	}

@@ -107,7 +107,8 @@ func (l *Limit) Admit(wanted Claim, held iter.Seq[Claim]) bool {
 		return true
 	}
 	if g, ok := l.free(all, min(excess, wanted.Size)); !ok {
-		l.rejected, l.rejectedUntil = g, time.Now().Add(searchBackoff*time.Since(start))
+		l.rejected = g
+		l.rejectedUntil = time.Now().Add(searchBackoff * time.Since(start))
 		return l.reject()
 	}
 	return true
@@ -209,7 +210,8 @@ func (g *group) has(c *Claim) bool {
 // largestGroup returns the group with the longest prefix that covers more than half of one principal's usage.
 // A prefix never ends in a digit, so "plc-17" and "plc-203" are always in the same group.
 func largestGroup(claims []Claim) group {
-	half, rest := totalSize(claims)/2, slices.Clone(claims)
+	half := totalSize(claims) / 2
+	rest := slices.Clone(claims)
 	for n := 0; ; n++ {
 		var sizes [1 + 256]int64 // indexed by the result of next
 		next := func(c *Claim) int {

@@ -102,7 +102,8 @@ func (p *Pool) add(u *Lease) bool {
 		return true
 	}
 	u.granted = make(chan struct{})
-	a.waiting, p.waiting[a] = append(a.waiting, u), struct{}{}
+	a.waiting = append(a.waiting, u)
+	p.waiting[a] = struct{}{}
 	p.grantWaiting()
 	return false
 }
@@ -111,8 +112,10 @@ func (p *Pool) fits(u *Lease) bool { return p.used == 0 || p.used+u.size <= p.li
 
 func (p *Pool) grant(a *poolAccount, u *Lease) {
 	p.grants++
-	p.used, p.held[u] = p.used+u.size, struct{}{}
-	a.size, a.lastGrant = a.size+u.size, p.grants
+	p.used = p.used + u.size
+	p.held[u] = struct{}{}
+	a.size = a.size + u.size
+	a.lastGrant = p.grants
 	u.since = time.Now()
 	u.progress = u.since
 }
@@ -181,7 +184,8 @@ func (p *Pool) claims(canEvict func(*Lease) bool, evicted *bool) iter.Seq[Claim]
 		if u.evict != nil && canEvict(u) {
 			c.Rank = 1 + int64(time.Since(u.since))
 			c.Evict = func() {
-				u.evicted, *evicted = true, true
+				u.evicted = true
+				*evicted = true
 				u.evict()
 			}
 		}
@@ -240,7 +244,8 @@ func (u *Lease) Release() {
 	a := p.principals[u.principal]
 	if _, ok := p.held[u]; ok {
 		delete(p.held, u)
-		p.used, a.size = p.used-u.size, a.size-u.size
+		p.used = p.used - u.size
+		a.size = a.size - u.size
 	} else {
 		p.dequeue(a, slices.Index(a.waiting, u))
 	}

@@ -70,7 +70,8 @@ func ProtectCommand(path string) string {
 		s, _ := StatOf(info)
 		return s
 	}
-	dir, quoted := stat(filepath.Dir(path)), ShellQuote(path)
+	dir := stat(filepath.Dir(path))
+	quoted := ShellQuote(path)
 	if dir.IsSharedWithService() {
 		return fmt.Sprintf("sudo chown root:%s %s && sudo chmod 640 %[2]s", serviceGroup, quoted)
 	}

@@ -50,8 +50,10 @@ var _ metadata.Quorum = (*Quorum)(nil)
 
 // New returns a quorum whose only member is registered and leads all partitions.
 func New(c Config) *Quorum {
-	image, only := metadata.NewImage(), []metadata.NodeID{Node}
-	image.Index, image.Site = 1, c.Site
+	image := metadata.NewImage()
+	only := []metadata.NodeID{Node}
+	image.Index = 1
+	image.Site = c.Site
 	// The metadata never asks for a backlog, so the gateway's own policy decides.
 	image.Members[Node] = metadata.Member{ID: Node, Name: c.Name, Incarnation: Incarnation, Backlog: metadata.BacklogWaived}
 	for _, config := range c.Streams {

@@ -181,7 +181,8 @@ func (c *Conn[A]) push(call Call[A], now time.Time) error {
 	if c.err != nil {
 		return c.err
 	}
-	c.lastUsed, call.deadline = now, now.Add(call.Timeout)
+	c.lastUsed = now
+	call.deadline = now.Add(call.Timeout)
 	c.pending = append(c.pending, call)
 	if len(c.pending) == 1 {
 		c.nc.SetReadDeadline(call.deadline) // fails only if the connection is closed, in which case the reader exits anyway
@@ -214,7 +215,8 @@ func Await[A any](ctx context.Context, start func(done func(A, error)) error) (z
 func (c *Conn[A]) run(read ReadFunc[A]) {
 	c.fail(c.readAll(read))
 	c.mu.Lock()
-	pending, err := c.pending, c.err
+	pending := c.pending
+	err := c.err
 	c.pending = nil
 	c.mu.Unlock()
 	for _, call := range pending {
@@ -224,7 +226,8 @@ func (c *Conn[A]) run(read ReadFunc[A]) {
 }
 
 func (c *Conn[A]) readAll(read ReadFunc[A]) error {
-	in, oldest := bufio.NewReader(c.nc), c.oldest
+	in := bufio.NewReader(c.nc)
+	oldest := c.oldest
 	for {
 		id, response, err := read(in, oldest)
 		if err != nil {

@@ -86,7 +86,8 @@ func (r *Redialer[C]) TakeIf(stale func(C) bool) (conn C, ok bool) {
 	if r.last == nil || !retry.IsReady(r.last.done) || !stale(r.last.conn) {
 		return conn, false
 	}
-	conn, r.last = r.last.conn, nil
+	conn = r.last.conn
+	r.last = nil
 	return conn, true
 }
 
@@ -101,7 +102,8 @@ func (r *Redialer[C]) HasFailed() bool {
 func (r *Redialer[C]) Close() {
 	r.mu.Lock()
 	a := r.last
-	r.last, r.closed = nil, true
+	r.last = nil
+	r.closed = true
 	r.mu.Unlock()
 	if a == nil {
 		return

@@ -86,7 +86,8 @@ func (r *Repairer) patch(log *segstore.Log, received []byte, at, last int64) (ch
 	case errors.Is(err, segstore.ErrBatchMismatch):
 		return chunkResult{}, err
 	case err != nil:
-		state, inMemory := "they were fetched", log.IsInMemory(at)
+		state := "they were fetched"
+		inMemory := log.IsInMemory(at)
 		if inMemory {
 			state = "they are served from memory for now"
 		}
@@ -109,7 +110,8 @@ func batchesInRange(raw []byte, at, last int64) (b []byte, next int64) {
 		if leavesGap || outOfRange {
 			return raw[:size], next
 		}
-		size, next = size+len(one), h.NextOffset()
+		size = size + len(one)
+		next = h.NextOffset()
 	}
 }
 

@@ -204,14 +204,16 @@ func (r *Repairer) Counts() (repaired, scrubbed int64) { return r.repaired.Load(
 func (r *Repairer) schedule(k lossKey, last int64) State {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	now, e := r.cfg.Now(), r.losses[k]
+	now := r.cfg.Now()
+	e := r.losses[k]
 	if e == nil && len(r.losses) >= maxLosses {
 		maps.DeleteFunc(r.losses, func(_ lossKey, e *loss) bool { return e.due == never || now-e.lastNeeded > resultTTL })
 		if len(r.losses) >= maxLosses {
 			return InProgress
 		}
 	}
-	log, hw := r.cfg.Store.Log(k.id), int64(0)
+	log := r.cfg.Store.Log(k.id)
+	hw := int64(0)
 	if log != nil {
 		hw = log.HighWatermark()
 	}
@@ -220,7 +222,8 @@ func (r *Repairer) schedule(k lossKey, last int64) State {
 		r.losses[k] = e
 		retry.Wake(r.wake)
 	}
-	e.lastNeeded, e.last = now, max(e.last, last)
+	e.lastNeeded = now
+	e.last = max(e.last, last)
 	switch {
 	case last < e.unrecoverableEnd:
 		return Unrecoverable
@@ -322,19 +325,24 @@ func (r *Repairer) fetch(ctx context.Context, e *loss) {
 	last := e.last
 	r.mu.Unlock()
 	var all, got chunkResult
-	at, unrecoverableEnd := e.first, e.first // no other replica has the leading records up to this offset
+	at := e.first
+	unrecoverableEnd := e.first // no other replica has the leading records up to this offset
 	for at <= last && ctx.Err() == nil {
 		if got = r.fetchChunk(ctx, e.id, at, last); got.err != nil {
 			break
 		}
-		at, all.readable, all.restored = got.next, all.readable+got.readable, all.restored+got.restored
+		at = got.next
+		all.readable = all.readable + got.readable
+		all.restored = all.restored + got.restored
 		all.deletedEnd = max(all.deletedEnd, got.deletedEnd)
 		if all.readable == 0 {
 			unrecoverableEnd = min(at, last+1)
 		}
 	}
 	if ctx.Err() == nil {
-		all.next, all.inMemory, all.blocker = at, got.inMemory, got.blocker
+		all.next = at
+		all.inMemory = got.inMemory
+		all.blocker = got.blocker
 		r.recordResult(e, last, unrecoverableEnd, all)
 	}
 }
@@ -345,7 +353,8 @@ func (r *Repairer) recordResult(e *loss, last, unrecoverableEnd int64, got chunk
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := r.cfg.Now()
-	e.unrecoverableEnd, e.deletedEnd = unrecoverableEnd, got.deletedEnd
+	e.unrecoverableEnd = unrecoverableEnd
+	e.deletedEnd = got.deletedEnd
 	r.repaired.Add(got.restored)
 	if got.restored > 0 {
 		r.log(e, "records lost by the local disk were fetched from another gateway", "records", got.restored)
@@ -356,7 +365,10 @@ func (r *Repairer) recordResult(e *loss, last, unrecoverableEnd int64, got chunk
 		r.losses[rest.lossKey] = rest
 	}
 	if got.readable > 0 || got.err == nil {
-		e.blocker, e.due, e.ended, e.last = blocker{}, never, now, last
+		e.blocker = blocker{}
+		e.due = never
+		e.ended = now
+		e.last = last
 	}
 	if got.err != nil && !r.reschedule(rest, got) && rest == e {
 		return // nothing has changed for watchers
@@ -371,10 +383,12 @@ func (r *Repairer) reschedule(e *loss, got chunkResult) (readable bool) {
 	if !e.equal(got.blocker) {
 		r.log(e, "the local disk lost records that have not been repaired yet", "error", got.err)
 	}
-	e.blocker, e.due = got.blocker, now+e.backoff.NextExact()
+	e.blocker = got.blocker
+	e.due = now + e.backoff.NextExact()
 	if got.inMemory { // only a log's last fetched chunk is kept in memory, so forget its other ranges
 		maps.DeleteFunc(r.losses, func(k lossKey, o *loss) bool { return o != e && k.id == e.id && o.isMemoryOnly() })
-		e.due, e.ended = never, now
+		e.due = never
+		e.ended = now
 	}
 	return got.inMemory
 }

@@ -86,7 +86,8 @@ func (s *scrubber) read(p position, maxSize int) (next position, read int64) {
 	raw, err := log.Read(p.offset, nil, maxSize)
 	read = int64(len(raw))
 	s.scrubbed.Add(read)
-	lost, unreadable := (*segstore.CorruptError)(nil), (*segstore.UnreadableError)(nil)
+	lost := (*segstore.CorruptError)(nil)
+	unreadable := (*segstore.UnreadableError)(nil)
 	switch {
 	case errors.As(err, &lost):
 		s.Repair(p.id, lost.FirstOffset, lost.LastOffset)

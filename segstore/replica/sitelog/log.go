@@ -100,7 +100,8 @@ func (l *Log) setBounds(start, hw int64) {
 	if hw > l.hw {
 		l.notify()
 	}
-	l.start, l.hw = start, max(l.hw, hw)
+	l.start = start
+	l.hw = max(l.hw, hw)
 	if !retry.IsReady(l.hwKnown) {
 		close(l.hwKnown)
 	}
@@ -113,16 +114,19 @@ func (l *Log) update() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if state != nil && state.LeaderEpoch != l.leaderEpoch { // the new leader may have other records at these offsets
-		l.leaderEpoch, l.prefetched = state.LeaderEpoch, nil
+		l.leaderEpoch = state.LeaderEpoch
+		l.prefetched = nil
 	}
 	if inSync && !l.inSync {
 		l.notify() // the local high watermark applies from now on, and it may be higher
 	}
-	l.inSync, l.useLocal = inSync, l.useLocal && inSync
+	l.inSync = inSync
+	l.useLocal = l.useLocal && inSync
 	if log == l.log {
 		return
 	}
-	l.log, l.useLocal = log, false
+	l.log = log
+	l.useLocal = false
 	for ch, unwatch := range l.watchers {
 		unwatch()
 		l.watchers[ch] = l.watch(ch)
@@ -241,7 +245,8 @@ func (l *Log) EndOffsetForEpoch(epoch int32) (last int32, end int64, ok bool) {
 func (l *Log) OffsetForTime(from, time int64) (offset int64, ok bool) {
 	l.HighWatermark()
 	l.mu.Lock()
-	log, ok := l.log, l.useLocal
+	log := l.log
+	ok = l.useLocal
 	l.mu.Unlock()
 	if !ok {
 		return -1, false
@@ -295,7 +300,8 @@ func (l *Log) takePrefetched(offset int64, buf []byte, maxSize int) (out []byte,
 			break
 		}
 		if h.NextOffset() > offset {
-			buf, ok = append(buf, rest[:h.Size()]...), true
+			buf = append(buf, rest[:h.Size()]...)
+			ok = true
 			maxSize -= h.Size()
 		}
 		rest = rest[h.Size():]

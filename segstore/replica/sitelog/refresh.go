@@ -76,7 +76,8 @@ func (l *Log) isCurrent() bool {
 // refreshSources returns the responsive gateways that may know a newer high watermark than this one. That is
 // the leader if possible, and otherwise the in-sync followers.
 func (l *Log) refreshSources() []metadata.NodeID {
-	state, sources := l.cfg.Replicas.Image().Partition(l.id), l.sources()
+	state := l.cfg.Replicas.Image().Partition(l.id)
+	sources := l.sources()
 	self, _ := l.cfg.Replicas.Self()
 	switch {
 	case state == nil:
@@ -95,7 +96,8 @@ func (l *Log) runRefreshes(ctx context.Context) {
 	for {
 		l.mu.Lock()
 		done := l.nextRefresh
-		l.nextRefresh, l.refreshing = nil, done != nil
+		l.nextRefresh = nil
+		l.refreshing = done != nil
 		l.mu.Unlock()
 		if done == nil {
 			return
@@ -145,7 +147,8 @@ func (l *Log) refreshFrom(ctx context.Context, n metadata.NodeID) bool {
 	delete(l.avoided, n)
 	l.remoteEnd = resp.Partitions[0].End.Offset
 	if hw := resp.Partitions[0].HighWatermark; hw > l.hw {
-		l.hw, l.useLocal = hw, false // Read fetches the difference remotely until the local replica catches up
+		l.hw = hw
+		l.useLocal = false // Read fetches the difference remotely until the local replica catches up
 		l.notify()
 	}
 	return true
@@ -185,14 +188,16 @@ func (l *Log) Verify() <-chan struct{} {
 
 // startVerifying sends the requests for Verify, unless the gateway is stopping. l.mu must be held.
 func (l *Log) startVerifying(sources []metadata.NodeID) {
-	began, done := time.Now(), make(chan struct{}) // the process may freeze again before the response arrives
+	began := time.Now() // the process may freeze again before the response arrives
+	done := make(chan struct{})
 	running := l.cfg.Replicas.Go(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, verifyTimeout)
 		defer cancel()
 		l.refreshFromAny(ctx, sources)
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.verifiedAt, l.verifying = began, nil
+		l.verifiedAt = began
+		l.verifying = nil
 		close(done)
 	})
 	if running {

@@ -254,9 +254,12 @@ func (l *Logs) request(n metadata.NodeID, p *sourcePoll, cancel context.CancelFu
 		request.Session = replica.NoFetchSession
 	}
 	due := p.toRejoin
-	p.toRejoin, p.cancel, p.stale = nil, cancel, false
+	p.toRejoin = nil
+	p.cancel = cancel
+	p.stale = false
 	if request.Session.ID == 0 {
-		due, p.logs = slices.Collect(maps.Values(l.logs)), map[metadata.PartitionID]requestedLog{}
+		due = slices.Collect(maps.Values(l.logs))
+		p.logs = map[metadata.PartitionID]requestedLog{}
 	}
 	for _, log := range due {
 		if log.source() != n {
@@ -300,7 +303,8 @@ func (l *Log) next() (f replica.ReadPartition, leaderEpoch int32) {
 	defer l.mu.Unlock()
 	f = replica.ReadPartition{Partition: l.id, Offset: l.hw, HighWatermark: l.hw, MaxBytes: max(0, maxPrefetchPerLog-len(l.prefetched))}
 	if !retry.IsReady(l.hwKnown) {
-		f.HighWatermark, f.MaxBytes = -1, 0 // get the bounds immediately
+		f.HighWatermark = -1
+		f.MaxBytes = 0 // get the bounds immediately
 	}
 	return f, l.leaderEpoch
 }
@@ -339,7 +343,8 @@ func (l *Log) handleResult(result *replica.ReadResult, offset int64, epoch int32
 		if l.prefetchedEnd != offset {
 			l.prefetched = nil
 		}
-		l.prefetched, l.prefetchedEnd = append(l.prefetched, result.Records...), end
+		l.prefetched = append(l.prefetched, result.Records...)
+		l.prefetchedEnd = end
 	}
 	l.setBounds(result.LogStart, result.HighWatermark)
 	l.notify()

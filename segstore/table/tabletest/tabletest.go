@@ -136,7 +136,9 @@ func (s *Site) Start(g *Gateway) {
 	f := forward.New(forward.Config{Leader: g.Replicas, Image: g.Replicas.Image, Changed: g.Replicas.Watch, MinInsync: controller.MinInsync})
 	records := ingest.New(ingest.Config{Store: g.Store, Journal: f})
 	c := s.config
-	c.Store, c.Records, c.Replicas = g.Store, records, g.Replicas
+	c.Store = g.Store
+	c.Records = records
+	c.Replicas = g.Replicas
 	g.Table = table.New(c)
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -270,7 +272,8 @@ func (p *peers) Produce(to metadata.Member, batches []*replica.Append) {
 			return
 		}
 		for _, a := range batches {
-			a.BaseOffset, a.Err = -1, replica.ErrNoLeader
+			a.BaseOffset = -1
+			a.Err = replica.ErrNoLeader
 			a.Done(a)
 		}
 	}()

@@ -163,7 +163,8 @@ func (p *PowerCut) crash(seed uint64, tear Tear) *PowerCut {
 	names := p.crashNames(rng, tear.Unsynced)
 	for _, name := range sortedNames(names) { // sorted, so that equal seeds give equal results
 		node := names[name].crash(rng, tear)
-		after.names[name], after.durable[name] = node, node
+		after.names[name] = node
+		after.durable[name] = node
 	}
 	return after
 }

@@ -74,13 +74,15 @@ type version struct {
 
 func (ino *inode) write(write int64, b []byte, off int64) {
 	for len(b) > 0 {
-		i, at := int(off/vfs.PageSize), int(off%vfs.PageSize)
+		i := int(off / vfs.PageSize)
+		at := int(off % vfs.PageSize)
 		pg := &page{}
 		if len(b) < vfs.PageSize || at > 0 {
 			*pg = *ino.cache.page(i)
 		}
 		done := copy(pg[at:], b)
-		b, off = b[done:], off+int64(done)
+		b = b[done:]
+		off = off + int64(done)
 		ino.cache.set(i, pg, off)
 		ino.dirty = append(ino.dirty, version{write: write, index: i, page: pg, size: ino.cache.size})
 	}
@@ -200,7 +202,8 @@ func (f *powerCutFile) ReadAt(b []byte, off int64) (int, error) {
 	for n < len(b) && off < c.size {
 		end := min(vfs.PageSize, c.size-off/vfs.PageSize*vfs.PageSize)
 		done := copy(b[n:], c.page(int(off / vfs.PageSize))[off%vfs.PageSize:end])
-		n, off = n+done, off+int64(done)
+		n = n + done
+		off = off + int64(done)
 	}
 	if n < len(b) {
 		return n, io.EOF

@@ -43,7 +43,8 @@ func (l *Log) Append(records ...batch.Record) {
 	defer l.mu.Unlock()
 	batch.Stamp(encoded, l.end, 0)
 	l.end += int64(len(records))
-	l.batches, l.ends = append(l.batches, encoded), append(l.ends, l.end)
+	l.batches = append(l.batches, encoded)
+	l.ends = append(l.ends, l.end)
 }
 
 // DeleteBefore moves the start offset, as retention does.
@@ -99,7 +100,8 @@ func (l *Log) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 		if size > 0 && size+len(b) > maxSize {
 			break
 		}
-		buf, size = append(buf, b...), size+len(b)
+		buf = append(buf, b...)
+		size = size + len(b)
 	}
 	l.readBytes += size
 	return buf, nil

@@ -50,7 +50,9 @@ func (a *CA) Intermediate(name string) *CA {
 }
 
 func makeCA(c *x509.Certificate) {
-	c.IsCA, c.BasicConstraintsValid, c.KeyUsage = true, true, x509.KeyUsageCertSign|x509.KeyUsageCRLSign
+	c.IsCA = true
+	c.BasicConstraintsValid = true
+	c.KeyUsage = x509.KeyUsageCertSign | x509.KeyUsageCRLSign
 }
 
 // Issue writes a certificate for localhost and its key, replacing any existing files with that name. The
@@ -71,13 +73,16 @@ func (a *CA) Issue(name string, change ...func(*x509.Certificate)) (certFile, ke
 	if err := errors.Join(serialErr, keyErr); err != nil {
 		a.t.Fatal(err)
 	}
-	signer, signerKey := c, any(key)
+	signer := c
+	signerKey := any(key)
 	if a.pair.Leaf != nil {
-		signer, signerKey = a.pair.Leaf, a.pair.PrivateKey
+		signer = a.pair.Leaf
+		signerKey = a.pair.PrivateKey
 	}
 	cert, certErr := x509.CreateCertificate(rand.Reader, c, signer, &key.PublicKey, signerKey)
 	private, privateErr := x509.MarshalPKCS8PrivateKey(key)
-	certFile, keyFile = filepath.Join(a.Dir, name+".pem"), filepath.Join(a.Dir, name+".key")
+	certFile = filepath.Join(a.Dir, name+".pem")
+	keyFile = filepath.Join(a.Dir, name+".key")
 	if err := errors.Join(certErr, privateErr,
 		os.WriteFile(certFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), 0o600),
 		os.WriteFile(keyFile, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}), 0o600)); err != nil {

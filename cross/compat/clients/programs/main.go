@@ -16,7 +16,10 @@ const keepAlive = 5 // seconds
 type publish func(topic string, qos byte, reading string) error
 
 func main() {
-	publishPort, subscribePort, version, topic := os.Args[1], os.Args[2], os.Args[3], os.Args[4]
+	publishPort := os.Args[1]
+	subscribePort := os.Args[2]
+	version := os.Args[3]
+	topic := os.Args[4]
 	start := startPaho
 	if version == "5" {
 		start = startAutopaho

@@ -39,7 +39,8 @@ func run() error {
 		}
 	}
 	// The kernel passes unknown command line options to init as environment variables.
-	chip, led := os.Getenv("CHIP"), os.Getenv("LED")
+	chip := os.Getenv("CHIP")
+	led := os.Getenv("LED")
 	line, err := strconv.Atoi(os.Getenv("LINE"))
 	if err != nil {
 		return fmt.Errorf("LINE: %w", err)
@@ -116,7 +117,8 @@ const (
 
 // checkBlinking reads the LED's state until it has changed often enough.
 func checkBlinking(led string) {
-	last, changes := "", 0
+	last := ""
+	changes := 0
 	began := time.Now()
 	for ; changes < blinkChanges && time.Since(began) < maxBlinkTime; time.Sleep(10 * time.Millisecond) {
 		state, err := os.ReadFile("/sys/class/leds/" + led + "/brightness")

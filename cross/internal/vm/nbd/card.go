@@ -252,6 +252,7 @@ func forEachBlock(p []byte, off int64, visit func(number int64, at int, chunk []
 		at := int(off % blockBytes)
 		n := min(len(p), blockBytes-at)
 		visit(off/blockBytes, at, p[:n])
-		p, off = p[n:], off+int64(n)
+		p = p[n:]
+		off = off + int64(n)
 	}
 }

@@ -31,7 +31,8 @@ func (c *Card) PowerCut(seed uint64) Cut {
 func (c *Card) CutAfter(n int64, seed uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.cutAt, c.cutSeed = c.writes+max(1, n), seed
+	c.cutAt = c.writes + max(1, n)
+	c.cutSeed = seed
 }
 
 // PowerLost returns a channel that is closed at the next power cut.
@@ -46,7 +47,8 @@ func (c *Card) Restore() Cut {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.off {
-		c.off, c.powerLost = false, make(chan struct{})
+		c.off = false
+		c.powerLost = make(chan struct{})
 	}
 	return c.cut
 }
@@ -75,6 +77,8 @@ func (c *Card) cutPower(seed uint64) {
 		_ = c.writeBlock(number, keep)
 		delete(c.cache, number)
 	}
-	c.order, c.off, c.cutAt = nil, true, 0
+	c.order = nil
+	c.off = true
+	c.cutAt = 0
 	close(c.powerLost)
 }

@@ -28,7 +28,10 @@ var libraries = map[string]library{
 }
 
 func main() {
-	l, mode, bootstrap, topic := libraries[os.Args[1]], os.Args[2], strings.Split(os.Args[3], ","), os.Args[4]
+	l := libraries[os.Args[1]]
+	mode := os.Args[2]
+	bootstrap := strings.Split(os.Args[3], ",")
+	topic := os.Args[4]
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	var err error
