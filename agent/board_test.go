@@ -342,7 +342,7 @@ func (g *restartedGateway) stopFor(k board.EventKind) *api.PowerFail {
 		g.t.Errorf("after %s, g1 leads %d partitions, want none", k, leads)
 	}
 	p := health.LastPowerFail(g.config.Gateway.Data)
-	if isPowerFail := k == board.PowerFailed; isPowerFail != (p != nil) || isPowerFail && (!p.Clean || !p.At.Equal(at)) {
+	if isPowerFail := k == board.PowerFailed; isPowerFail != (p != nil) || (isPowerFail && (!p.Clean || !p.At.Equal(at))) {
 		g.t.Fatalf("saved power failure after %s: got %+v, want a clean one only after %s", k, p, board.PowerFailed)
 	}
 	return p

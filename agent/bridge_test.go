@@ -127,7 +127,7 @@ func startBridge(t *testing.T, a *Agent) (address string, stop func()) {
 
 func (a *Agent) isBridged() bool {
 	return !slices.ContainsFunc(a.bridges.Status(), func(b api.Bridge) bool {
-		return !b.Connected || b.Inbound != nil && len(b.Inbound.Subscriptions) == 0
+		return !b.Connected || (b.Inbound != nil && len(b.Inbound.Subscriptions) == 0)
 	})
 }
 

@@ -69,7 +69,7 @@ func TestCheckStart(t *testing.T) {
 		"no directory for the socket": {t.TempDir(), quiet + "status.socket = '/nowhere/s'", "socket in [status]"},
 	} {
 		running, err := checkStart(t, tc.data, tc.toml)
-		if running || (err == nil) != (tc.want == "") || err != nil && !strings.Contains(err.Error(), tc.want) {
+		if running || (err == nil) != (tc.want == "") || (err != nil && !strings.Contains(err.Error(), tc.want)) {
 			t.Errorf("%s: got %v, running %v; want %q, false", name, err, running, tc.want)
 		}
 	}

@@ -179,7 +179,7 @@ func TestKafkaCommitUnknown(t *testing.T) {
 		t.Fatal(err)
 	}
 	response.Each(func(r kadm.OffsetResponse) {
-		if known := r.Topic == "mqtt" && r.Partition == 0; known != (r.Err == nil) || !known && !errors.Is(r.Err, kerr.UnknownTopicOrPartition) {
+		if known := r.Topic == "mqtt" && r.Partition == 0; known != (r.Err == nil) || (!known && !errors.Is(r.Err, kerr.UnknownTopicOrPartition)) {
 			t.Errorf("%s/%d: %v", r.Topic, r.Partition, r.Err)
 		}
 	})

@@ -61,7 +61,7 @@ func TestKafkaUsers(t *testing.T) {
 		"PLAIN with another's password": {plain.Auth{User: "reader", Pass: "chosen"}.AsMechanism(), nil},
 	} {
 		topics, err := kadm.NewClient(clientFor(t, a, kgo.SASL(c.login), kgo.RequestRetries(0))).ListTopics(await.Context(t))
-		if got := topics.Names(); (err != nil) != (c.want == nil) || err == nil && !slices.Equal(got, c.want) {
+		if got := topics.Names(); (err != nil) != (c.want == nil) || (err == nil && !slices.Equal(got, c.want)) {
 			t.Errorf("%s: got topics %v, %v; want %v", name, got, err, c.want)
 		}
 	}

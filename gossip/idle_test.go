@@ -30,7 +30,7 @@ func expectIdle(t *testing.T, all []*gateway) {
 	limit := time.Now().Add(2 * all[0].config.Profile.PushPullInterval)
 	for _, g := range all {
 		for _, x := range g.Members() {
-			if x.State != Alive || x.Name == g.config.Name && !x.Meta.Idle {
+			if x.State != Alive || (x.Name == g.config.Name && !x.Meta.Idle) {
 				t.Errorf("%s sees %s as %s, idle: %t", g.config.Name, x.Name, x.State, x.Meta.Idle)
 			}
 		}

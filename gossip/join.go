@@ -226,5 +226,5 @@ func (m *Membership) isSelf(addr netip.AddrPort) bool {
 	if addr.Port() != m.transport.port() {
 		return false
 	}
-	return addr.Addr() == m.bind.Addr() || m.bind.Addr().IsUnspecified() && IsLocal(addr.Addr())
+	return addr.Addr() == m.bind.Addr() || (m.bind.Addr().IsUnspecified() && IsLocal(addr.Addr()))
 }

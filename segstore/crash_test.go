@@ -278,7 +278,7 @@ func TestPowerCutWithoutSyncLosesRecords(t *testing.T) {
 			continue
 		}
 		for part := range crashPartitions {
-			if g := s.Log(pid(part)); g == nil && len(m.confirmed[part]) > 0 || g != nil && int(g.EndOffset()) < len(m.confirmed[part]) {
+			if g := s.Log(pid(part)); (g == nil && len(m.confirmed[part]) > 0) || (g != nil && int(g.EndOffset()) < len(m.confirmed[part])) {
 				caught++
 				break
 			}

@@ -363,7 +363,7 @@ func (c *diskImage) verify(maxLost int, closed, harmless bool) {
 	if missing < 0 || missing > maxLost {
 		t.Errorf("%d of %d records are missing, want at most %d", missing, c.records, maxLost)
 	}
-	if n > missing || n < missing && !more && missing > c.late || more && closed {
+	if n > missing || (n < missing && !more && missing > c.late) || (more && closed) {
 		t.Errorf("Losses has %d records, and maybe more: %v; want %d", n, more, missing)
 	}
 	if checked > missing || (checked < missing && closed) {

@@ -82,7 +82,7 @@ func (t *timeline) lastPowerOff() gap {
 // canProve reports whether a verified time in this boot proves the length of the last power-off. A battery-backed
 // clock that was wrong before it is harmless only if it is just as wrong afterward.
 func (t *timeline) canProve() bool {
-	return t.Previous.Verified || t.Previous.Battery && t.Current.Battery
+	return t.Previous.Verified || (t.Previous.Battery && t.Current.Battery)
 }
 
 // addGap adds a gap. Beyond maxGaps, the one that is smallest in relation to its age is merged into its predecessor,

@@ -145,7 +145,7 @@ func (l *Log) lastExpired(b bounds, end int64, isExpired func(segment.Arrival) b
 	oldest := l.oldest.Load()
 	b.limit = 0
 	isCached := oldest != nil && oldest.bounds == b
-	if b.start >= end || isCached && !isExpired(oldest.arrival) {
+	if b.start >= end || (isCached && !isExpired(oldest.arrival)) {
 		return last
 	}
 	// Skip whole files without reading them. This is also how records with unreadable spans expire.

@@ -158,7 +158,7 @@ func TestLostEndProvenByState(t *testing.T) {
 				}
 				await.NoError(t, errors.Join(s.SetWithoutReplicas(), s.findLosses()))
 				got := s.Losses()
-				if g.EndOffset() != end+int64(start) || len(got) != losses || losses > 0 && (got[0].Unknown == 0 || got[0].Records > 0) {
+				if g.EndOffset() != end+int64(start) || len(got) != losses || (losses > 0 && (got[0].Unknown == 0 || got[0].Records > 0)) {
 					t.Errorf("start %d: the log continues at %d, want %d; losses: %+v", start, g.EndOffset(), end, got)
 				}
 				await.NoError(t, errors.Join(appendValue(s, g, t, "new"), s.Close()))

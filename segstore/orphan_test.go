@@ -120,7 +120,7 @@ func (m *orphanModel) check(t *testing.T, s *Store) {
 	}
 	for round := range m.orphaned {
 		_, known := s.Stream(m.names[round])
-		if kept := where[round] == m.names[round]; !kept && round >= m.removing || known && round < m.removed {
+		if kept := where[round] == m.names[round]; (!kept && round >= m.removing) || (known && round < m.removed) {
 			t.Errorf("the records of round %d are in %q, want %q; %d streams were removed", round, where[round], m.names[round], m.removed)
 		}
 	}
@@ -161,7 +161,7 @@ func orphanRound(t *testing.T, s *Store, stream string) int {
 		foreign := metadata.IsOrphan(stream)
 		for _, kind := range partitionKeyPrefixes[2:] {
 			entry := s.State().Get(kind + g.Partition().String())
-			if want := !foreign || kind != sitePrefix; want != (entry != nil) || want && int(entry[0]) != round {
+			if want := !foreign || kind != sitePrefix; want != (entry != nil) || (want && int(entry[0]) != round) {
 				t.Errorf("%s%s is %v, but the records are from round %d", kind, g.Partition(), entry, round)
 			}
 		}

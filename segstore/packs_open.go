@@ -194,7 +194,7 @@ func (s *Store) checkPacks() error {
 			obsolete = append(obsolete, f)
 		default:
 			s.log.Error("a packed file can't be used and is left unchanged", "file", f.name, "error", cmp.Or(f.err, ErrUnknownStream))
-			s.hasUnreadablePacks = s.hasUnreadablePacks || f.err != nil && f.err != errPackWrongStore
+			s.hasUnreadablePacks = s.hasUnreadablePacks || (f.err != nil && f.err != errPackWrongStore)
 		}
 	}
 	s.foundPacks = nil
@@ -235,7 +235,7 @@ func (s *Store) checkRecentPacks() map[*pack][]packDamage {
 	slices.SortFunc(s.foundPacks, func(a, b foundPack) int { return cmp.Compare(b.name.number, a.name.number) })
 	for _, f := range s.foundPacks {
 		isRecent := !s.opened.Clean && budget > 0 && f.CreatedAge > s.clock.ageBase-recentAge
-		if f.err != nil || !isRecent && f.size >= f.Size() {
+		if f.err != nil || (!isRecent && f.size >= f.Size()) {
 			continue
 		}
 		budget -= f.size

@@ -253,7 +253,7 @@ func (l *Log) retireCovered(p *pack, replacesPatches bool) bool {
 	redundant := map[*pack]bool{}
 	for _, old := range l.packs.live {
 		overlaps := old != p && old.First < p.next && p.First < old.next
-		if !overlaps || old.IsPatch && !replacesPatches {
+		if !overlaps || (old.IsPatch && !replacesPatches) {
 			continue
 		}
 		isNewer := func(q *pack) bool {

@@ -481,7 +481,7 @@ func TestVerifyRepairedRecords(t *testing.T) {
 					t.Fatal(err)
 				}
 				for _, p := range n.Packs() {
-					if p.Partition == "" || p.Problem != "" && !patchDamaged || p.First > p.Last {
+					if p.Partition == "" || (p.Problem != "" && !patchDamaged) || p.First > p.Last {
 						t.Errorf("unexpected patch: %+v", p)
 					}
 				}

@@ -203,7 +203,7 @@ func (p *pool) needsLiveList() bool {
 	defer p.mu.Unlock()
 	hasPack := len(p.freedPacks) > 0 && p.freedPacks[len(p.freedPacks)-1].seq > p.durable
 	slotsDue := len(p.spare) == 0 || p.total > p.limit() || p.hasSurplus.Load()
-	return hasPack || slotsDue && p.freed > p.durable
+	return hasPack || (slotsDue && p.freed > p.durable)
 }
 
 // canTradeSlot reports whether starting a new segment would not reduce the number of spare slots, because its

@@ -58,7 +58,7 @@ func TestLargeCommitsAreWrittenOnce(t *testing.T) {
 		for range records {
 			mustAppend(t, s.Log(id), strings.Repeat("x", test.commitBytes))
 		}
-		if test.allocated != (fs.allocated > 0) || test.allocated && fs.allocated < fs.created/2 {
+		if test.allocated != (fs.allocated > 0) || (test.allocated && fs.allocated < fs.created/2) {
 			t.Errorf("%s: %d of %d files were only allocated", name, fs.allocated, fs.created)
 		}
 		await.NoError(t, os.CopyFS(crashed, os.DirFS(dir)))

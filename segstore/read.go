@@ -142,7 +142,7 @@ func batchesOf(raw []byte) iter.Seq2[batch.Header, []byte] {
 // exceeds maxSize only if the prefix is a single batch.
 func sizeBelow(batches []byte, limit int64, maxSize int) (size int) {
 	for h, one := range batchesOf(batches) {
-		if h.NextOffset() > limit || size > 0 && size+len(one) > maxSize {
+		if h.NextOffset() > limit || (size > 0 && size+len(one) > maxSize) {
 			break
 		}
 		size += len(one)

@@ -75,7 +75,7 @@ func (l *lane) peek(f slotInfo) (p *snapshotPart, used bool, err error) {
 		p = &snapshotPart{f.id, snap.From, snap.To}
 		return errors.Join(err, errSeen)
 	}, func(*segment.Damage) {})
-	if errors.Is(err, errSeen) || f.sealed && provesDamage(err) {
+	if errors.Is(err, errSeen) || (f.sealed && provesDamage(err)) {
 		err = nil
 	}
 	return p, used, err

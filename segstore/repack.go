@@ -304,7 +304,7 @@ func (r *repacker) nextPass(ctx context.Context, lane uint8, from uint64, isUrge
 		for _, part := range plan.parts {
 			logs[part.log] = true
 		}
-		if len(pass) >= r.pool.journalSlots()/2 && fillsFiles() || len(pass) == maxPassSegments {
+		if (len(pass) >= r.pool.journalSlots()/2 && fillsFiles()) || len(pass) == maxPassSegments {
 			return pass
 		}
 	}

@@ -367,7 +367,7 @@ func TestRepackingOnFullDisk(t *testing.T) {
 					if err = b.add(); test.hasRun && len(b.batches)%10 == 0 {
 						b.maintain()
 					}
-					if total := b.Stats().TotalBytes; total > limit || err != nil && !errors.Is(err, ErrFull) {
+					if total := b.Stats().TotalBytes; total > limit || (err != nil && !errors.Is(err, ErrFull)) {
 						t.Fatalf("the files have %d of %d bytes, error %v", total, limit, err)
 					}
 				}
@@ -916,7 +916,7 @@ func TestReadersDuringRepacking(t *testing.T) {
 					}
 					at++
 				}
-				if err != nil || len(raw) == 0 && end > 0 {
+				if err != nil || (len(raw) == 0 && end > 0) {
 					t.Errorf("read at %d: %d bytes, error %v", at, len(raw), err)
 					return
 				}

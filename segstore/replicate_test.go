@@ -390,7 +390,7 @@ func TestReadDuringTruncation(t *testing.T) {
 				}
 				oldest := epoch.Load() - 1 // this epoch's truncation may not have finished yet
 				buf, err := g.Read(low+3, nil, 1)
-				if errors.Is(err, ErrOffsetOutOfRange) || err == nil && len(buf) == 0 {
+				if errors.Is(err, ErrOffsetOutOfRange) || (err == nil && len(buf) == 0) {
 					continue
 				}
 				h, herr := batch.ParseHeader(buf)

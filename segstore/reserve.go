@@ -46,7 +46,7 @@ func (s *Store) localSlots() int {
 	if s.crowded {
 		intended = max(intended, minSlotsForReserve)
 	}
-	if intended < minSlotsForReserve/2 || intended < minSlotsForReserve && !s.hasLocalStream() {
+	if intended < minSlotsForReserve/2 || (intended < minSlotsForReserve && !s.hasLocalStream()) {
 		return 0
 	}
 	usable := s.pool.usableSlots()

@@ -453,7 +453,7 @@ func (s *Store) dispositions(seg *segmentInfo, x segment.Index, may dropRule) (d
 	disps = map[uint32]disposition{}
 	for ref, e := range x {
 		g := s.logByRef(ref)
-		if g == nil || g.Partition().Stream == "" && !g.removed.Load() {
+		if g == nil || (g.Partition().Stream == "" && !g.removed.Load()) {
 			return nil, false // these batches belong to an unknown partition, which Open has logged
 		}
 		f := disposition{next: g.liveEnd(seg.id, e.Base, e.Next)}

@@ -34,7 +34,7 @@ func TestSiteOnlyRecordsAreFreed(t *testing.T) {
 					break
 				}
 			}
-			if g := f.Logs()[0]; (err != nil) != test.full || g.Dropped() > 0 || !test.full && g.StartOffset() == 0 {
+			if g := f.Logs()[0]; (err != nil) != test.full || g.Dropped() > 0 || (!test.full && g.StartOffset() == 0) {
 				t.Errorf("append: %v, want full: %v; the log begins at %d, %d records count as dropped", err, test.full, g.StartOffset(), g.Dropped())
 			}
 		})

@@ -51,7 +51,7 @@ func (l *lane) stage(e *Entry) error {
 // flushConflicting writes the open commit if e cannot share a commit with the entries that its log already
 // has in it. l.writeMu must be held.
 func (l *lane) flushConflicting(e *Entry) {
-	if open := e.Log.open; open == openTruncation || open != openNone && e.isTruncation() {
+	if open := e.Log.open; open == openTruncation || (open != openNone && e.isTruncation()) {
 		l.flush()
 	}
 }

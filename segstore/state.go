@@ -218,7 +218,7 @@ func (s *State) appendDirty(enc *segment.Encoder, slack int) (keys []string, all
 	}
 	for key := range s.dirty {
 		checkpoint, dirty := s.dirtyCheckpoint(key)
-		if dirty && !add(checkpoint) || !add(key) {
+		if (dirty && !add(checkpoint)) || !add(key) {
 			misses++
 		}
 		if misses == maxMisses {

@@ -78,7 +78,7 @@ func (s *State) load(e stateEntry, seen uint64) {
 	defer s.mu.Unlock()
 	s.version = max(s.version, e.Version, seen)
 	e.seen = seen
-	if known := s.entries[e.Key]; e.Version > known.Version || e.Version == known.Version && seen > known.seen {
+	if known := s.entries[e.Key]; e.Version > known.Version || (e.Version == known.Version && seen > known.seen) {
 		s.entries[e.Key] = e
 	}
 }

@@ -29,7 +29,7 @@ func (l *Log) OffsetForTime(from, time int64) int64 {
 		if i+1 < len(extents) {
 			next = extents[i+1]
 		}
-		if next.base <= from || x.times < segment.LatestTime(time) && x.times&segment.TimesUnknown == 0 {
+		if next.base <= from || (x.times < segment.LatestTime(time) && x.times&segment.TimesUnknown == 0) {
 			continue
 		}
 		if at := l.searchExtent(x, next, from, time); at < next.base {

@@ -188,8 +188,8 @@ func (c *Control) describeAuth(user string) *api.AuthInfo {
 		}
 	}
 	if k := &c.config.Kafka; k.Address != "" {
-		add(k.Address+" (Kafka)", k.Anonymous || k.Loopback() && !c.config.KafkaHasUsers(), &k.Server)
-		l.OnNetwork = l.OnNetwork || !k.Loopback() && !k.NeedsCertificate()
+		add(k.Address+" (Kafka)", k.Anonymous || (k.Loopback() && !c.config.KafkaHasUsers()), &k.Server)
+		l.OnNetwork = l.OnNetwork || (!k.Loopback() && !k.NeedsCertificate())
 	}
 	return l
 }

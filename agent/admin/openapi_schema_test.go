@@ -248,7 +248,7 @@ func (s *schemas) addFields(schema object, t reflect.Type, dir direction, allOpt
 			continue
 		}
 		// omitempty has no effect on a struct.
-		isOmitted := options == "omitzero" || options == "omitempty" && field.Type.Kind() != reflect.Struct
+		isOmitted := options == "omitzero" || (options == "omitempty" && field.Type.Kind() != reflect.Struct)
 		property := s.orNull(field.Type, dir)
 		if isOmitted {
 			property = s.of(field.Type, dir)

@@ -150,7 +150,7 @@ func escapeControls(text []byte) []byte {
 	return controls.ReplaceAllFunc(text, func(match []byte) []byte {
 		code, isEscape := bytes.CutPrefix(match, []byte(`\u00`))
 		if isEscape {
-			if n, _ := strconv.ParseUint(string(code), 16, 8); n < ' ' || n >= 0x7f && n <= 0x9f {
+			if n, _ := strconv.ParseUint(string(code), 16, 8); n < ' ' || (n >= 0x7f && n <= 0x9f) {
 				return append([]byte(`\\x`), code...)
 			}
 		}

@@ -26,7 +26,7 @@ var haltedStates = []string{status.DrainOff, status.DrainConnecting, status.Drai
 func (d *Document) IsHalted(p *Partition) bool {
 	pacing := d.Uplink.Pacing
 	pacingClosed := pacing != nil && !pacing.Open
-	return slices.Contains(haltedStates, p.State) || p.State == status.DrainPaced && pacingClosed
+	return slices.Contains(haltedStates, p.State) || (p.State == status.DrainPaced && pacingClosed)
 }
 
 // TimeLeft returns the number of seconds needed to drain the current backlog, or nil if that is unknown.

@@ -98,7 +98,7 @@ type Member struct {
 // IsDead reports whether gossip can't reach the member even though it was not shut down. It allows for the
 // fact that a gateway that has just started has not heard from the others yet.
 func (m *Member) IsDead() bool {
-	return m.State == MemberDead || m.State == MemberUnknown && time.Since(m.Since) > ElectionGrace
+	return m.State == MemberDead || (m.State == MemberUnknown && time.Since(m.Since) > ElectionGrace)
 }
 
 // Replication describes the replicas of a partition. It is zero on a standalone gateway. If Role is "", this

@@ -75,7 +75,7 @@ func sideEffects(store *segstore.Store, existing []metadata.StreamConfig, sessio
 
 // mayHaveLocalRecords reports whether a stream is not drained, and may have records.
 func mayHaveLocalRecords(store *segstore.Store, c metadata.StreamConfig) bool {
-	if stored, ok := store.Stream(c.Name); c.Drains() || ok && stored.Drains() {
+	if stored, ok := store.Stream(c.Name); c.Drains() || (ok && stored.Drains()) {
 		return false
 	}
 	return mayHaveRecords(store, c)

@@ -174,7 +174,7 @@ func (f *replayFlags) run(c *cobra.Command, client *api.Client, _ []string) erro
 	if err != nil && ctx.Err() != nil {
 		err = fault.OutcomeUnknown.Errorf("interrupted")
 	}
-	if result.ID == "" || err != nil && result.Records == 0 { // nothing was sent
+	if result.ID == "" || (err != nil && result.Records == 0) { // nothing was sent
 		return err
 	}
 	result.Complete = err == nil && len(result.Problems) == 0

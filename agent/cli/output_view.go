@@ -263,7 +263,7 @@ var currentColumns = []string{"OLDEST", "BUFFER", "SEEN", "VERSION"}
 
 // backlogText returns the number of records in the backlog, or "" if other gateways lead the gateway's partitions.
 func backlogText(g *fleet.Gateway, r *api.Report) string {
-	if g.State == fleet.Dead || g.State == fleet.Left && r.Backlog.Records == 0 {
+	if g.State == fleet.Dead || (g.State == fleet.Left && r.Backlog.Records == 0) {
 		return ""
 	}
 	return r.Backlog.Count()

@@ -404,7 +404,7 @@ func TestJoinsAreAudited(t *testing.T) {
 		await.True(t, func() bool {
 			added := joins(name) - before
 			// A busy host can cause an election, and then no gateway may be the leader when it applies the join.
-			return added >= 2 || added == 1 && term() != termBefore
+			return added >= 2 || (added == 1 && term() != termBefore)
 		}, "the records of %s and of the leader", name)
 		return g
 	}

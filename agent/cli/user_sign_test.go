@@ -96,7 +96,7 @@ func TestSignWithMaliciousGateway(t *testing.T) {
 				t.Errorf("%s: the revision is %s old, want the present time", name, age)
 			}
 		}
-		if !slices.Equal(signed, test.want) || !strings.Contains(stderr.String(), test.stderr) || test.stderr == "" && stderr.Len() > 0 {
+		if !slices.Equal(signed, test.want) || !strings.Contains(stderr.String(), test.stderr) || (test.stderr == "" && stderr.Len() > 0) {
 			t.Errorf("%s: signed %q, want %q; stderr %q, want %q", name, signed, test.want, stderr.String(), test.stderr)
 		}
 	}

@@ -90,7 +90,7 @@ func TestSampleHasEveryOption(t *testing.T) {
 	for path := range c.values() {
 		table, key := split(path)
 		known := slices.ContainsFunc(optionsIn(table), func(k declaration) bool { return k.key == key })
-		known = known || table == "uplink.kafka.tls" && (key == "skip_hostname_check" || key == "min_version")                     // only for MQTT brokers
+		known = known || (table == "uplink.kafka.tls" && (key == "skip_hostname_check" || key == "min_version"))                   // only for MQTT brokers
 		known = known || path == "uplink.mqtt.tls.skip_hostname_check"                                                             // only for bridges
 		known = known || path == "kafka.chain_file" || path == "kafka.cipher_suites"                                               // only for MQTT listeners
 		if !known && !strings.HasSuffix(path, "mqtt.tls.enabled") && path != "bridge[0].tls.enabled" && path != "board.led.pull" { // the URL sets enabled; an output has no pull resistor

@@ -92,7 +92,7 @@ type walker struct {
 func (w *walker) table(path string, v, defaults reflect.Value) {
 	_, set := w.d.written[path]
 	isEntry := strings.HasSuffix(path, "]")
-	set = set || !isEntry && w.d.isSet(path)
+	set = set || (!isEntry && w.d.isSet(path))
 	start := len(w.options)
 	w.options = append(w.options, Option{Path: path, Origin: w.origin(path, set), Scope: ScopeOf(path)})
 	var inner []declaration

@@ -123,7 +123,7 @@ func parseSample() (sections []*docSection) {
 			}
 			comment, group, owner = nil, nil, nil
 		case text == "" || text == "Rarely needed:":
-		case last == "" || strings.HasSuffix(last, ".") && itemStart.MatchString(text):
+		case last == "" || (strings.HasSuffix(last, ".") && itemStart.MatchString(text)):
 			comment = append(comment, text)
 		default:
 			comment[len(comment)-1] += " " + text

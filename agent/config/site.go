@@ -111,7 +111,7 @@ func (c *Config) MQTTHasUsers() bool {
 // if MQTT clients do.
 func (c *Config) KafkaHasUsers() bool {
 	k := &c.Kafka
-	return c.MQTTHasUsers() || k.Address != "" && needsUser(k.Anonymous, k.Loopback(), &k.Server)
+	return c.MQTTHasUsers() || (k.Address != "" && needsUser(k.Anonymous, k.Loopback(), &k.Server))
 }
 
 // NeedsAuthentication reports whether the gateway's messages are not meant for everyone on its host: some
@@ -120,7 +120,7 @@ func (c *Config) NeedsAuthentication() bool {
 	hasUsers := c.MQTTHasUsers()
 	isClosed := func(l mqtt.Listener) bool {
 		localWithoutUsers := l.Loopback() && !hasUsers && l.Passwords != mqtt.RejectPasswords
-		return l.VerifiesAllClients() || !l.Anonymous && !localWithoutUsers
+		return l.VerifiesAllClients() || (!l.Anonymous && !localWithoutUsers)
 	}
 	if len(c.MQTT.Listeners) == 0 || slices.ContainsFunc(c.MQTT.Listeners, isClosed) {
 		return true
@@ -193,5 +193,5 @@ func (d *document) completeSite(s *Site) {
 
 func isWildcard(host string) bool {
 	ip, err := netip.ParseAddr(host)
-	return host == "" || err == nil && ip.IsUnspecified()
+	return host == "" || (err == nil && ip.IsUnspecified())
 }

@@ -106,7 +106,7 @@ func (l layer) remove(path string) {
 	for name := range inner {
 		l.remove(join(path, name))
 	}
-	if len(inner) > 0 || !isTable && ScopeOf(path) != SiteWide {
+	if len(inner) > 0 || (!isTable && ScopeOf(path) != SiteWide) {
 		return
 	}
 	delete(table, key)

@@ -168,7 +168,7 @@ func (d *document) validateSite(s *Site) {
 		d.validateRemote("site.join", a, example)
 	}
 	bareHost := !strings.ContainsAny(s.Advertise, ": ") || net.ParseIP(s.Advertise) != nil
-	isAddress := s.Advertise == "" || !isWildcard(s.Advertise) && bareHost
+	isAddress := s.Advertise == "" || (!isWildcard(s.Advertise) && bareHost)
 	d.require(isAddress, "site.advertise", "the ports come from gossip and listen", "is %q; must be the IP address or host name that others connect to", s.Advertise)
 }
 
@@ -211,7 +211,7 @@ func (d *document) validateListeners(c *Config) {
 		d.validateRemote("kafka.advertise", k.Advertise, "gateway-1.local:9092")
 		return
 	}
-	d.require(k.Advertise == "" || !isWildcard(k.Advertise) && !strings.Contains(k.Advertise, " "), "kafka.advertise", "",
+	d.require(k.Advertise == "" || (!isWildcard(k.Advertise) && !strings.Contains(k.Advertise, " ")), "kafka.advertise", "",
 		"is %q; must be the host that clients connect to, or host:port", k.Advertise)
 }
 
@@ -230,7 +230,7 @@ func (d *document) validateListener(path, addressPath, address, example string, 
 	}
 	d.require(s.CAFile == "" || s.CertFile != "", path+".ca_file", "", "is for client certificates, which need cert_file and key_file as well")
 	d.require(s.CRLFile == "" || s.CAFile != "", path+".crl_file", "add ca_file, the CAs that sign client certificates", "has no effect without ca_file")
-	d.require(s.CAFile != "" || s.ClientCertificate == certs.Required && s.CertificateUser == certs.CommonName, path,
+	d.require(s.CAFile != "" || (s.ClientCertificate == certs.Required && s.CertificateUser == certs.CommonName), path,
 		"add ca_file, the CAs that sign client certificates", "client_certificate and certificate_user have no effect without ca_file")
 }
 
@@ -478,7 +478,7 @@ func (d *document) validateURL(path, text, plain, encrypted string) bool {
 	}
 	isURL := err == nil && u.Host != "" && strings.Trim(u.Path, "/")+u.RawQuery == ""
 	isEncrypted := isURL && strings.HasPrefix(encrypted, u.Scheme+":")
-	d.require(isEncrypted || isURL && strings.HasPrefix(plain, u.Scheme+":"), path, "", "is %q; must look like %q or %q", text, plain, encrypted)
+	d.require(isEncrypted || (isURL && strings.HasPrefix(plain, u.Scheme+":")), path, "", "is %q; must look like %q or %q", text, plain, encrypted)
 	return isEncrypted
 }
 

@@ -29,7 +29,7 @@ func (c *clock) at(here time.Time) time.Time {
 func (c *clock) observe(arrived, here time.Time, isNew bool) {
 	now := c.at(here)
 	c.measured = c.measured || isNew
-	if arrived.After(now) || isNew && now.Sub(arrived) > maxDelay {
+	if arrived.After(now) || (isNew && now.Sub(arrived) > maxDelay) {
 		c.upstream = arrived
 		c.local = here
 	}

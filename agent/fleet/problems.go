@@ -93,7 +93,7 @@ func (g *Gateway) addProblems(all []Problem, now time.Time, site []Gateway) []Pr
 	for _, w := range g.Report.Warnings {
 		// Once a gateway is gone, the others know better, except about what it has proven to be lost.
 		effect := w.Code.Definition().Effect
-		lasts := effect == api.EffectLost || effect == api.EffectMaybeLost && len(site) == 1
+		lasts := effect == api.EffectLost || (effect == api.EffectMaybeLost && len(site) == 1)
 		isOutOfDate := (g.State == Left || g.State == Dead) && !lasts
 		if isOutOfDate || w.Code == api.GatewayDown {
 			continue

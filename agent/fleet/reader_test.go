@@ -342,7 +342,7 @@ func TestLargeTopicIsSampled(t *testing.T) {
 		if got := slices.ContainsFunc(v.Problems, func(p Problem) bool { return strings.Contains(fmt.Sprint(p.Details), "omits up to") }); got != sampled {
 			t.Errorf("edge %d: got the problems %+v; want %s: %v", edge, v.Problems, api.UpstreamAdvice, sampled)
 		}
-		if sampled && r.added > rounds/2 || r.added+r.skipped != int64(len(reports)) {
+		if (sampled && r.added > rounds/2) || r.added+r.skipped != int64(len(reports)) {
 			t.Errorf("edge %d: read %d and skipped %d of %d reports", edge, r.added, r.skipped, len(reports))
 		}
 	}

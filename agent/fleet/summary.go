@@ -43,9 +43,9 @@ func safetyOf(gateways []Gateway, problems []Problem) safety {
 		if g.Report == nil {
 			continue
 		}
-		unavailable = unavailable || someOffline && g.hasUnavailable()
+		unavailable = unavailable || (someOffline && g.hasUnavailable())
 		counts := g.Report.Durability
-		if g.State != Alive || hasMajority && g.isCutOff() { // the others know better
+		if g.State != Alive || (hasMajority && g.isCutOff()) { // the others know better
 			counts = api.Durability{Lost: counts.Lost}
 		}
 		s.Merge(counts)
@@ -53,7 +53,7 @@ func safetyOf(gateways []Gateway, problems []Problem) safety {
 			continue
 		}
 		s.unknown = s.unknown || g.hasUnlisted()
-		s.MaybeUnavailable = s.MaybeUnavailable || g.warns(api.StoreFailed) && g.Report.Backlog.Records > 0
+		s.MaybeUnavailable = s.MaybeUnavailable || (g.warns(api.StoreFailed) && g.Report.Backlog.Records > 0)
 	}
 	s.someRejected, s.allRejected = rejections(gateways)
 	s.Durability = s.WithoutCounted()
@@ -90,7 +90,7 @@ func rejections(gateways []Gateway) (some, all bool) {
 		some = some || g.warns(api.MessagesUnacked)
 	}
 	noLeaderWorks := leading > 0 && leadingWithoutDisk == leading
-	all = noLeaderWorks || rejecting > 0 && rejecting == running
+	all = noLeaderWorks || (rejecting > 0 && rejecting == running)
 	return some || all || leadingWithoutDisk > 0, all
 }
 

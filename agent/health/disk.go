@@ -48,7 +48,7 @@ func (r *Reporter) forecast(d *api.Document) api.Forecast {
 	isOffline := d.Uplink.State == status.UplinkDown || d.Uplink.State == status.UplinkNone
 	hasOtherUplink := d.Site != nil && d.Site.HasUplink()
 	isStillDown := d.Uplink.State != status.UplinkUp && r.health.HasOwn(api.UplinkDown)
-	stalled := isOffline && !hasOtherUplink || isStillDown
+	stalled := (isOffline && !hasOtherUplink) || isStillDown
 	switch {
 	case r.isFull(s), s.BacklogFraction() == 1, s.BacklogFraction() > warn.NearlyFull && dropping(d, stalled):
 		return api.Forecast{State: api.ForecastFull}

@@ -278,10 +278,10 @@ func (r *Reports) markPosted(one report, key string) {
 // gateway has no uplink and this is the first one that does. If two gateways both send it, the report arrives
 // twice, which is harmless.
 func sendsFor(d *api.Document, other report) bool {
-	if other.uplink == status.UplinkUp || other.id != "" && other.id != d.Gateway.ID { // a different ID means that it has not joined yet
+	if other.uplink == status.UplinkUp || (other.id != "" && other.id != d.Gateway.ID) { // a different ID means that it has not joined yet
 		return false
 	}
-	maySend := func(m api.Member) bool { return m.Self || m.State == api.MemberAlive && m.Uplink == status.UplinkUp }
+	maySend := func(m api.Member) bool { return m.Self || (m.State == api.MemberAlive && m.Uplink == status.UplinkUp) }
 	first := slices.IndexFunc(d.Site.Members, maySend) // they are sorted by name
 	return first >= 0 && d.Site.Members[first].Self
 }

@@ -37,7 +37,7 @@ func ConfigFaults(c *config.Config) (all []string) {
 // In that case Go silently uses UTC.
 func zoneWarning(u *config.Uplink) string {
 	name := strings.TrimPrefix(os.Getenv("TZ"), ":")
-	if len(u.Schedule) == 0 && u.DailyBytes == 0 || name == "UTC0" {
+	if (len(u.Schedule) == 0 && u.DailyBytes == 0) || name == "UTC0" {
 		return ""
 	}
 	_, err := time.LoadLocation(name)

@@ -58,7 +58,7 @@ type Flow struct {
 func (g *Gateway) Observe(ctx context.Context) Flow {
 	first := siteState(g.monitor.Documents(ctx))
 	flow := first.flow()
-	if flow.Traffic.Stored != api.Sporadic && flow.Traffic.Drained != api.Sporadic || retry.Sleep(ctx, probeTime) != nil {
+	if (flow.Traffic.Stored != api.Sporadic && flow.Traffic.Drained != api.Sporadic) || retry.Sleep(ctx, probeTime) != nil {
 		return flow
 	}
 	second := siteState(g.monitor.Documents(ctx))
@@ -136,7 +136,7 @@ func (h *HealthCheck) Missing(now time.Time, documents []*api.Document, linger t
 	if missing := cmp.Or(h.missingInput(&flow, site), h.missingUplink(&flow, site)); missing != "" {
 		return missing
 	}
-	if h.start == nil || wasActive && now.Sub(h.start.at) < watchTime {
+	if h.start == nil || (wasActive && now.Sub(h.start.at) < watchTime) {
 		h.watching = true
 		return "the health check is still watching the traffic"
 	}
@@ -266,8 +266,8 @@ func (s siteState) flow() Flow {
 		if q := d.DLQ; q != nil && now.Sub(q.Last).Abs() < deadLetterAge {
 			f.DeadLetters = -1
 		}
-		f.HasKafkaClients = f.HasKafkaClients || d.Kafka != nil && d.Kafka.Clients > 0
-		f.ReadsCommands = f.ReadsCommands || d.Downlink != nil && d.Downlink.Reading
+		f.HasKafkaClients = f.HasKafkaClients || (d.Kafka != nil && d.Kafka.Clients > 0)
+		f.ReadsCommands = f.ReadsCommands || (d.Downlink != nil && d.Downlink.Reading)
 		f.Traffic = api.Traffic{Stored: max(f.Traffic.Stored, d.Traffic.Stored), Drained: max(f.Traffic.Drained, d.Traffic.Drained)}
 	}
 	maps.DeleteFunc(connected, func(_ string, is bool) bool { return is })

@@ -88,7 +88,7 @@ func (s *SiteConfig) Watch(m Monitor) { s.gateway.monitor = m }
 // choose implements table.Config.Choose. An operator's document is only replaced by a newer one from an
 // operator. Any other document is never run, but shows that the site has a config: see checkAdmission.
 func (s *SiteConfig) choose(key string, old, new []byte) table.Choice {
-	if key != keyCommitted && key != keyProposed || bytes.Equal(old, new) {
+	if (key != keyCommitted && key != keyProposed) || bytes.Equal(old, new) {
 		return table.Replace
 	}
 	next, err := configdata.Unpack(new)

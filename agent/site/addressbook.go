@@ -131,7 +131,7 @@ func (s *ReplicatedSite) updateAddressBook() {
 // choose a better address. At boot a tunnel or modem may come up before the wired interface, and DHCP may
 // change an address.
 func (s *ReplicatedSite) mustChangeAddress() bool {
-	if s.choice == nil || s.numReachable() > 1 && gossip.IsLocal(s.choice.Addr) {
+	if s.choice == nil || (s.numReachable() > 1 && gossip.IsLocal(s.choice.Addr)) {
 		return false
 	}
 	_, now, err := Host(s.config)

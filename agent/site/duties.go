@@ -360,7 +360,7 @@ func (s *ReplicatedSite) configDiffs() []string {
 	names := []string{}
 	for name, st := range s.Image().Streams {
 		own, ok := s.config.Stream(name)
-		if metadata.IsAdopted(name) || !ok && s.Image().IsUndeclared(name) {
+		if metadata.IsAdopted(name) || (!ok && s.Image().IsUndeclared(name)) {
 			continue
 		}
 		own = own.Replacing(st.Config)

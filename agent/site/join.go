@@ -34,7 +34,7 @@ func (s *ReplicatedSite) joinState(q quorum.Status) *joinState {
 	registerErr := s.registerErr
 	incarnation := s.registered.incarnation
 	s.mu.Unlock()
-	if s.removal.isRemoved() || incarnation > 0 && registerErr == nil {
+	if s.removal.isRemoved() || (incarnation > 0 && registerErr == nil) {
 		return nil
 	}
 	j := &joinState{registerErr: registerErr, site: q.Site, forming: q.Forming, leader: q.Leader, seesLeader: s.seesLeader(), siteAddress: s.Address, gossip: s.config.Site.Gossip}

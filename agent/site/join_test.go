@@ -35,7 +35,7 @@ func TestJoinStateReason(t *testing.T) {
 		"invited, port closed":  {&joinState{reachable: 1, remembered: []string{"10.0.0.8:7610"}}, "it was invited to a site, and can't reach 10.0.0.8:7610"},
 		"name taken":            {&joinState{site: "x", leader: "g1", seesLeader: true, registerErr: taken.Err()}, "rename one of them"},
 	} {
-		if got := test.state.reason(); !strings.Contains(got, test.want) || got != "" && test.want == "" {
+		if got := test.state.reason(); !strings.Contains(got, test.want) || (got != "" && test.want == "") {
 			t.Errorf("%s: got %q, want %q", name, got, test.want)
 		}
 	}

@@ -100,7 +100,7 @@ func (s *ReplicatedSite) membersToProbe() []gossip.Member {
 		}
 	}
 	return slices.DeleteFunc(present, func(m gossip.Member) bool {
-		return m.Name == s.name || !slices.Contains(names, m.Name) && !s.Port.NeedsProbe(m.Meta.Address)
+		return m.Name == s.name || (!slices.Contains(names, m.Name) && !s.Port.NeedsProbe(m.Meta.Address))
 	})
 }
 

@@ -91,7 +91,7 @@ func (s *ReplicatedSite) reportLosses(ctx context.Context) error {
 		known := s.Quorum.Image().Losses
 		for _, own := range s.ownLosses() {
 			i := slices.IndexFunc(known, func(l metadata.Loss) bool { return l.Cause == own.Cause && l.Store == own.Store })
-			due := i < 0 || known[i].Records < own.Records && time.Since(reportedAt[own.Cause]) >= lossUpdateInterval
+			due := i < 0 || (known[i].Records < own.Records && time.Since(reportedAt[own.Cause]) >= lossUpdateInterval)
 			if !due {
 				continue
 			}

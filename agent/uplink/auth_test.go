@@ -34,7 +34,7 @@ func (g *gateway) awaitUplink(t *testing.T, text string) {
 	var u status.Uplink
 	if !await.Until(func() bool {
 		u = g.Drain.Status().Uplink
-		return text == "" && u.State == status.UplinkUp || text != "" && u.State == status.UplinkDown && strings.Contains(u.LastError, text)
+		return (text == "" && u.State == status.UplinkUp) || (text != "" && u.State == status.UplinkDown && strings.Contains(u.LastError, text))
 	}) {
 		t.Fatalf("the uplink is %s (%s), want %q", u.State, u.LastError, text)
 	}

@@ -41,7 +41,7 @@ func (o *Upstream) delivery(d *api.Document, now time.Time) api.Delivery {
 			continue
 		}
 		l, ok := o.ledger(log, d.Uplink.ClusterID)
-		if !ok || !isDrained && len(l.Destinations) == 0 {
+		if !ok || (!isDrained && len(l.Destinations) == 0) {
 			continue
 		}
 		if !isDrained {

@@ -41,7 +41,7 @@ func TestMarkIfSilent(t *testing.T) {
 			wantState = status.UplinkDown
 		}
 		new(silence).markIfSilent(&got, test.link, now)
-		if got.State != wantState || !strings.Contains(got.LastError, test.want) || test.want == "" && got.LastError != "" {
+		if got.State != wantState || !strings.Contains(got.LastError, test.want) || (test.want == "" && got.LastError != "") {
 			t.Errorf("%s: got %s, %q; want %s, %q", name, got.State, got.LastError, wantState, test.want)
 		}
 	}

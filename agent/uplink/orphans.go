@@ -292,7 +292,7 @@ func (o *Orphans) isFinished(image *metadata.Image, s *metadata.StreamState) boo
 		_, role := o.cfg.Replicas.RoleOf(id)
 		_, inSync := o.cfg.Replicas.Readable(id)
 		local.isLeader = local.isLeader || role == replica.RoleLeader
-		local.hasRecords = local.hasRecords || log != nil && hasRecords(log)
+		local.hasRecords = local.hasRecords || (log != nil && hasRecords(log))
 		local.isPartial = local.isPartial || !inSync
 	}
 	if o.drained[name] == nil {
@@ -329,7 +329,7 @@ func (d *drainedStream) isExpired(s *metadata.StreamState, local localCopies, no
 		return false
 	}
 	retention := s.Config.RetentionTime
-	return !local.isPartial || retention > 0 && now.Sub(d.since) >= retention // other gateways may still have records
+	return !local.isPartial || (retention > 0 && now.Sub(d.since) >= retention) // other gateways may still have records
 }
 
 // orphanWaitTimeout is how long newer records wait for older ones that can't be drained even though this

@@ -33,7 +33,7 @@ func TestPauseRequests(t *testing.T) {
 		{api.PauseRequest{Stream: "other", Partition: api.AllPartitions}, 0, `no stream "other"`},
 	} {
 		response, err := a.PauseDrain(t.Context(), test.req)
-		if len(response.Done) != test.done || (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), test.want) {
+		if len(response.Done) != test.done || (err == nil) != (test.want == "") || (err != nil && !strings.Contains(err.Error(), test.want)) {
 			t.Errorf("%+v: got %+v, %v; want %d partitions and %q", test.req, response, err, test.done, test.want)
 		}
 		paused := 0

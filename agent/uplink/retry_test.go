@@ -349,7 +349,7 @@ func (r *retrySetup) retry(rejected int64) {
 	})
 	r.waitUntil(fmt.Sprintf("%d records are rejected again", rejected), func() bool {
 		s := r.gateway.dlq.status(nil)
-		return s == nil && rejected == 0 || s != nil && s.Records == rejected && len(s.Retries) == 0
+		return (s == nil && rejected == 0) || (s != nil && s.Records == rejected && len(s.Retries) == 0)
 	})
 }
 

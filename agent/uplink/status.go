@@ -95,7 +95,7 @@ func (o *Upstream) streams() (all []metadata.StreamConfig) {
 		all = append(all, o.site.EffectiveConfig(c))
 	}
 	for _, c := range o.store.Streams() {
-		isOrphan := metadata.IsOrphan(c.Name) || o.site.IsOutside() && !metadata.IsReserved(c.Name)
+		isOrphan := metadata.IsOrphan(c.Name) || (o.site.IsOutside() && !metadata.IsReserved(c.Name))
 		listed := metadata.IsAdopted(c.Name) && o.site.Image().Streams[c.Name] != nil
 		if isOrphan && !listed {
 			all = append(all, c)

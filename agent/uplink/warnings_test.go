@@ -175,7 +175,7 @@ func (c *faultyUpstream) checkWarning(t *testing.T, log *sinktest.Log, bytes int
 			got += nextWarning()
 		}
 	}
-	if !strings.Contains(got, want) || want == "" && got != "" {
+	if !strings.Contains(got, want) || (want == "" && got != "") {
 		t.Errorf("after a minute: got warning %q, want %q", got, want)
 	}
 	c.repaired.Store(true)

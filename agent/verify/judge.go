@@ -175,7 +175,7 @@ func (v *verifier) judgeGap(a *account, g span) {
 			hasOmitted = true
 		}
 	}
-	if g.records == 0 || g.from >= a.Drained && !v.logs[a.Log].isOrdered(g.from) { // the backlog of live_first
+	if g.records == 0 || (g.from >= a.Drained && !v.logs[a.Log].isOrdered(g.from)) { // the backlog of live_first
 		return
 	}
 	kind, reason := v.explainAbsence(a, &g)

@@ -62,7 +62,7 @@ type tally []span
 
 func (t *tally) add(offset int64, e edge) {
 	one := span{from: offset, to: offset + 1, records: 1, before: e, after: e}
-	if n := len(*t); n == maxSpans || n > 0 && (*t)[n-1].to == offset {
+	if n := len(*t); n == maxSpans || (n > 0 && (*t)[n-1].to == offset) {
 		(*t)[n-1].absorb(one)
 		return
 	}

@@ -146,7 +146,7 @@ func (d *Downlink) readTimeResponse(q *timeQuery) {
 		d.clock.learn(r.Source, time.UnixMilli(r.Time).Add(elapsed), uncertainty)
 		retry.Wake(d.ledgerWork)
 	}
-	if elapsed <= goodRoundTrip || elapsed <= maxRoundTrip && q.attempts >= maxQueries {
+	if elapsed <= goodRoundTrip || (elapsed <= maxRoundTrip && q.attempts >= maxQueries) {
 		q.attempts = 0
 	}
 }
@@ -163,7 +163,7 @@ func (d *Downlink) queryTime(ctx context.Context, q *timeQuery) {
 		learned--
 	}
 	toBeat = max(toBeat, learned)
-	if toBeat == UpstreamTime || !q.sentAt.IsZero() && q.Source == toBeat {
+	if toBeat == UpstreamTime || (!q.sentAt.IsZero() && q.Source == toBeat) {
 		return
 	}
 	q.timeMessage = timeMessage{Nonce: rand.Uint64(), Source: toBeat}

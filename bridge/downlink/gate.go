@@ -193,7 +193,7 @@ func (g *gate) admitCommand(m *record.Message, d fanout.Delivery, ordered bool) 
 			return g.wait(waited)
 		}
 	}
-	if g.isOvertakenHere(m) || ordered && g.newest.supersedes(m) {
+	if g.isOvertakenHere(m) || (ordered && g.newest.supersedes(m)) {
 		return g.drop(m, d, reasonOvertaken)
 	}
 
@@ -303,7 +303,7 @@ func (g *gate) admitRetained(m *record.Message, d fanout.Delivery) mqtt.Admissio
 	if e != nil && e.Withdrawn != "" && !m.IsState() {
 		return g.skip(m)
 	}
-	pending := !registered || e != nil && e.State == Pending
+	pending := !registered || (e != nil && e.State == Pending)
 	if !isAddressee || !pending {
 		g.release(m.Offset)
 		return mqtt.Admission{Message: local}
@@ -568,7 +568,7 @@ func (g *gate) lookup(offset int64) (e *entry, registered bool) {
 }
 
 // mayBeOpen reports whether the result of lookup describes a command that is open or has no entry yet.
-func mayBeOpen(e *entry, registered bool) bool { return !registered || e != nil && e.isOpen() }
+func mayBeOpen(e *entry, registered bool) bool { return !registered || (e != nil && e.isOpen()) }
 
 // withLocalExpiry returns the command with its expiry converted to this gateway's monotonic clock. known is
 // false if the command has an expiry but the site does not know the time.

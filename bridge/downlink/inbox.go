@@ -153,7 +153,7 @@ func (in *Inbox) Add(ctx context.Context, c *Command) error {
 	}
 
 	p, invalid := c.parse(&in.d.c)
-	now, source, err := in.timeFor(ctx, c, inDoubt || invalid == nil && p.hasExpiry)
+	now, source, err := in.timeFor(ctx, c, inDoubt || (invalid == nil && p.hasExpiry))
 	switch {
 	case err != nil:
 		return err

@@ -109,7 +109,7 @@ func TestCommandAge(t *testing.T) {
 		} {
 			c := Command{Origin: Origin{Time: test.sent.UnixMilli()}, NotBefore: test.notBefore}
 			got, err := c.age(now)
-			if got != test.want || (err == nil) != (test.wantErr == "") || err != nil && !strings.Contains(err.Error(), test.wantErr) {
+			if got != test.want || (err == nil) != (test.wantErr == "") || (err != nil && !strings.Contains(err.Error(), test.wantErr)) {
 				t.Errorf("%s: got %s, %v; want %s, %q", name, got, err, test.want, test.wantErr)
 			}
 		}

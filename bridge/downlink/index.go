@@ -78,7 +78,7 @@ func (d *Downlink) followCheckpoint() {
 // yet.
 func (d *Downlink) pin() {
 	log := d.c.Store.Log(commandsPartition)
-	if log == nil || d.c.Source == nil && !d.c.Table.Exists() {
+	if log == nil || (d.c.Source == nil && !d.c.Table.Exists()) {
 		return
 	}
 	d.index.mu.RLock()

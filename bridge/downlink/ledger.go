@@ -700,7 +700,7 @@ func (l *ledger) registerCommand(r *batch.Record, id string) bool {
 	}
 	load := cmp.Or(l.topics[e.Topic], &topicLoad{})
 	full := l.activeBytes >= fullBytes
-	if full || l.activeBytes >= crowdedBytes && load.pending >= maxPendingWhenCrowded {
+	if full || (l.activeBytes >= crowdedBytes && load.pending >= maxPendingWhenCrowded) {
 		ackedAt := load.ackedAt
 		if full {
 			ackedAt = l.ackedAt

@@ -180,7 +180,7 @@ func (r receiver) IsZero() bool { return r == receiver{} }
 // is reports whether two receivers are the same client or members of the same shared subscription.
 func (r receiver) is(other receiver) bool {
 	sameClient := r.Client != "" && r.Client == other.Client && r.User == other.User
-	return sameClient || r.Group != "" && r.Group == other.Group
+	return sameClient || (r.Group != "" && r.Group == other.Group)
 }
 
 // notice is a gateway's report to the ledger about a command. The ledger deletes it after merging it into the

@@ -36,7 +36,7 @@ func (f *flow) store() {
 		f.stored.Position = f.end
 		f.fork = f.fork.withCursor(f.asRange()) // in the same write, because the anchor is already past the missing records
 	}
-	newer := c.LogEpoch > f.lastAcked.Epoch || c.LogEpoch == f.lastAcked.Epoch && c.Position > f.lastAcked.To
+	newer := c.LogEpoch > f.lastAcked.Epoch || (c.LogEpoch == f.lastAcked.Epoch && c.Position > f.lastAcked.To)
 	if newer && c.IsOpened() && !c.IsUnacknowledged() {
 		f.lastAcked = ackedRange{From: max(f.from, c.Base, c.First), To: c.Position, Epoch: c.LogEpoch, Producer: c.Producer}
 	}

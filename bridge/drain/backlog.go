@@ -68,7 +68,7 @@ func (t *trend) add(l lowPoint, span time.Duration) {
 	case l.backlog < t.lows[n-1].backlog:
 		t.lows[n-1] = l
 	}
-	t.growing = t.hasRisen() || t.growing && t.staysHigh()
+	t.growing = t.hasRisen() || (t.growing && t.staysHigh())
 }
 
 // hasRisen reports whether each low point is higher than the previous one, and the backlog is larger than

@@ -231,7 +231,7 @@ func (c *Cursor) reached() int64 { return max(c.Position, c.Skip) }
 // validate returns an error if the cursor is invalid. Base may exceed Position until the flow is opened, at
 // which point Begin corrects it.
 func (c *Cursor) validate() error {
-	badPosition := c.Position < 0 || c.Base > c.Position && c.IsOpened()
+	badPosition := c.Position < 0 || (c.Base > c.Position && c.IsOpened())
 	if badPosition || c.hasFieldOutOfRange() || !c.Mask.isValid() {
 		return fmt.Errorf("stored cursor is invalid: %+v", *c)
 	}

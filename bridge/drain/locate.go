@@ -180,7 +180,7 @@ func (f *flow) doubtScope(producer int64, up Upstream) doubtScope {
 	}
 	d.end = min(d.end, f.end)
 	d.onlyOwn = d.end <= f.sent && producer == f.senders.acked && !d.knownSent
-	d.mayBeEarlier = d.knownSent || mayHaveCopy && first
+	d.mayBeEarlier = d.knownSent || (mayHaveCopy && first)
 	return d
 }
 

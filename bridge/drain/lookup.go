@@ -251,7 +251,7 @@ func (l *lookup) followLastBatch(ctx context.Context, f *lookupResult, d doubtSc
 // has those records. Leases are used only for old records, whose producer the upstream expires immediately.
 // It reports whether a lease exists.
 func (l *lookup) followLease(ctx context.Context, f *lookupResult, d doubtScope) (hasLease bool, err error) {
-	if f.Position >= d.end || d.onlyOwn && l.up.Lease == nil {
+	if f.Position >= d.end || (d.onlyOwn && l.up.Lease == nil) {
 		return false, nil
 	}
 	entry, err := l.leaseFor(ctx, f.Producer)

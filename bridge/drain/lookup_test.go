@@ -273,7 +273,7 @@ func TestLastBatchBeforePowerCut(t *testing.T) {
 			s.setUplink(true)
 			s.boot()
 			s.sleep(time.Second)
-			if n := s.broker.fetched; n == 0 || ahead == 0 && n > 2<<20 {
+			if n := s.broker.fetched; n == 0 || (ahead == 0 && n > 2<<20) {
 				t.Errorf("the lookups have read %d bytes", s.broker.fetched)
 			}
 			s.finish(0, 5)

@@ -34,7 +34,7 @@ func (br *broker) checkIDs(b []byte, sink *modelSink) {
 			return
 		}
 		own, id := parseRecordID(r.Value), string(r.Headers[i].Value)
-		if other, ok := br.sentIDs.records[id]; ok && other != own || !strings.HasSuffix(id, fmt.Sprint("/", own.offset)) {
+		if other, ok := br.sentIDs.records[id]; (ok && other != own) || !strings.HasSuffix(id, fmt.Sprint("/", own.offset)) {
 			br.violations = append(br.violations, fmt.Sprintf("record %v has the ID %s of another one", own, id))
 		}
 		if before, ok := br.sentIDs.byRecord[own]; ok && before != id && !hasLostSeed {

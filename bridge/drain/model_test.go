@@ -275,7 +275,7 @@ func (s *simulation) start() {
 // startWithLimit starts a gateway whose high watermark is capped at limit, or uncapped if that is -1.
 func (s *simulation) startWithLimit(limit int64) {
 	s.log.mu.Lock()
-	if s.plan.standalone || s.rng.IntN(4) > 0 && !s.mutants.earlySplit { // otherwise the drain moves within a session
+	if s.plan.standalone || (s.rng.IntN(4) > 0 && !s.mutants.earlySplit) { // otherwise the drain moves within a session
 		s.log.epoch++
 	}
 	session := ProducerSession{Epoch: s.log.epoch, Standalone: s.plan.standalone}

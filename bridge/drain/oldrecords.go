@@ -53,7 +53,7 @@ func (a *attempt) checkSenderAge() (bool, error) {
 	if old {
 		aging.lastOld = time.Now()
 	}
-	if old == aging.old || aging.old && time.Since(aging.lastOld) < OldLinger {
+	if old == aging.old || (aging.old && time.Since(aging.lastOld) < OldLinger) {
 		return true, nil
 	}
 	if len(a.inFlight) > 0 {

@@ -139,7 +139,7 @@ func (p *partition) load() error {
 	}
 	for i, f := range append(slices.Clone(p.older), p.live) {
 		f.assertCursor()
-		p.hasRunAhead = p.hasRunAhead || i > 0 && f.cursor.IsOpened()
+		p.hasRunAhead = p.hasRunAhead || (i > 0 && f.cursor.IsOpened())
 	}
 	if started { // even for an empty log, because the next session needs this one's seed
 		p.d.cfg.State.Put(StateKey(p.id), p.checkpoint().encode())

@@ -154,7 +154,7 @@ func (s scanResult) isFound() bool { return s.next > 0 }
 // could be one of them, unless the upstream is known to preserve producer IDs.
 func (l *lookup) isPartial(s scanResult) bool {
 	keepsIDs := l.canList || l.servesIDs
-	return s.hasGaps || s.hasAnonymous && !keepsIDs
+	return s.hasGaps || (s.hasAnonymous && !keepsIDs)
 }
 
 // followedBy combines s with the result for the section that immediately follows it.
@@ -257,7 +257,7 @@ func (l *lookup) scanInDoubt(ctx context.Context, c *Cursor, from int64, d doubt
 			s.moveCursor(c)
 			skipped = false
 		}
-		if !skipped && !l.isPartial(s) || c.Position >= d.end {
+		if (!skipped && !l.isPartial(s)) || c.Position >= d.end {
 			l.scanned.fruitless.Store(0)
 			return false, nil
 		}
@@ -295,7 +295,7 @@ func (l *lookup) scanCeiling(ctx context.Context, c *Cursor, offset int64) (int6
 		return l.end, ctx.Err()
 	}
 	at, err := l.up.Reader.OffsetForTime(ctx, r.Timestamp+maxClockSkew.Milliseconds())
-	if errors.Is(err, ErrUnavailable) || err == nil && at <= c.UpstreamOffset {
+	if errors.Is(err, ErrUnavailable) || (err == nil && at <= c.UpstreamOffset) {
 		return l.end, nil
 	}
 	return min(at, l.end), err
@@ -355,7 +355,7 @@ func (l *lookup) scanBackward(ctx context.Context, r *flowState, to int64) (s sc
 		s = before.followedBy(s)
 		to = from
 	}
-	s.hasGaps = s.hasGaps || truncated && !s.isFound()
+	s.hasGaps = s.hasGaps || (truncated && !s.isFound())
 	return s, err
 }
 

@@ -49,7 +49,7 @@ func TestSessions(t *testing.T) {
 			log.grow(t, 3)
 			seen := again.drainAll()
 			for o := int64(10); o < 90; o += 10 {
-				if id := seen[o]; o < 60 && id != 1 || o >= 60 && id != 2 {
+				if id := seen[o]; (o < 60 && id != 1) || (o >= 60 && id != 2) {
 					t.Errorf("offset %d: unexpected producer %d", o, id)
 				}
 			}
@@ -127,7 +127,7 @@ func TestUncleanFlows(t *testing.T) {
 		again := startDrainWith(t, log, b.state, ProducerSession{Epoch: 1}, Config{Order: OrderLiveFirst, Sink: b.sink})
 		seen := again.drainAll()
 		for o := int64(10); o < 250; o += 10 {
-			if id := seen[o]; o < 150 && id != 1 || o >= 150 && id < 3 {
+			if id := seen[o]; (o < 150 && id != 1) || (o >= 150 && id < 3) {
 				t.Errorf("offset %d: unexpected producer %d", o, id)
 			}
 		}

@@ -179,7 +179,7 @@ func TestRejectedRecords(t *testing.T) {
 						if got := d.offsets(); !slices.Equal(got, numbers(0, 300, poison...)) {
 							t.Errorf("arrived: got records %v, want all except %v", got, poison)
 						}
-						if most := 14 * len(poison); d.rejected > most || named && d.rejected > 2*len(poison)+1 {
+						if most := 14 * len(poison); d.rejected > most || (named && d.rejected > 2*len(poison)+1) {
 							t.Errorf("%d batches were rejected because of %d records, want fewer", d.rejected, len(poison))
 						}
 						if s := b.Status().Partitions[0]; s.DeadLettered != int64(len(poison)) || s.Missed != 0 || s.Cursor != 300 {
@@ -340,7 +340,7 @@ func TestTimes(t *testing.T) {
 					d := b.deliver(t, func(out []byte) error {
 						for _, r := range recordsOf(t, out) {
 							age := config.Now().Sub(time.UnixMilli(r.Timestamp))
-							if c.rejects > 0 && age > c.rejects || c.ahead > 0 && -age > time.Hour {
+							if (c.rejects > 0 && age > c.rejects) || (c.ahead > 0 && -age > time.Hour) {
 								return rejectedError(invalidTimestamp)
 							}
 						}

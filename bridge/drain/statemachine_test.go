@@ -177,7 +177,7 @@ func TestStop(t *testing.T) {
 			if c := b.state.cursor(t); c.Position != want.Position || c.InDoubt != want.InDoubt {
 				t.Errorf("saved cursor: got %+v, want %+v", c, want)
 			}
-			if responded && took != 0 || !responded && took != StopGrace {
+			if (responded && took != 0) || (!responded && took != StopGrace) {
 				t.Errorf("the stop took %v, want %v without a response, otherwise 0", took, StopGrace)
 			}
 		})

@@ -81,7 +81,7 @@ func (p *partition) status(now time.Time) status.PartitionDrain {
 			s.Target = f.view.target
 		}
 		s.Lag += v.Lag
-		s.LagIsBound = s.LagIsBound || v.InDoubt && p.lastCheck < 0
+		s.LagIsBound = s.LagIsBound || (v.InDoubt && p.lastCheck < 0)
 		s.Flows = append(s.Flows, v)
 	}
 	return s

@@ -124,7 +124,7 @@ func TestClientDialTimeout(t *testing.T) {
 
 func TestClientOldBrokers(t *testing.T) {
 	c, _ := newClient(t, kfake.MaxVersions(kversion.V0_10_2()))
-	if _, err := c.Metadata(t.Context()); !errors.Is(err, ErrTooOld) || !strings.Contains(err.Error(), "Produce") && !strings.Contains(err.Error(), "Metadata") {
+	if _, err := c.Metadata(t.Context()); !errors.Is(err, ErrTooOld) || (!strings.Contains(err.Error(), "Produce") && !strings.Contains(err.Error(), "Metadata")) {
 		t.Errorf("Metadata of Kafka 0.10: got %v, want ErrTooOld with the request", err)
 	}
 	c, _ = newClient(t, kfake.MaxVersions(kversion.V2_3_0()))

@@ -57,7 +57,7 @@ func TestMultipartResponses(t *testing.T) {
 		want := bytes.Join(newMultipartResponse().parts, nil)
 		for i := range int32(4) {
 			id, body := readResponse(t, nc)
-			if i%2 == 0 && (len(body) == 0 || !bytes.Equal(body[1:], want)) || id != i { // body[0]: the header has no tagged fields
+			if (i%2 == 0 && (len(body) == 0 || !bytes.Equal(body[1:], want))) || id != i { // body[0]: the header has no tagged fields
 				t.Fatalf("response %d has %d bytes for request %d, want %d matching bytes", i, len(body), id, 1+len(want))
 			}
 		}

@@ -29,7 +29,7 @@ func TestCheckIterations(t *testing.T) {
 		"v=rmF9pqV8S7suAoZWja4dJRkF": true,
 		"":                           true,
 	} {
-		if err := checkIterations([]byte(challenge)); (err == nil) != ok || err != nil && !errors.Is(err, ErrAuth) {
+		if err := checkIterations([]byte(challenge)); (err == nil) != ok || (err != nil && !errors.Is(err, ErrAuth)) {
 			t.Errorf("checkIterations(%q): got %v, want accepted = %t", challenge, err, ok)
 		}
 	}

@@ -96,5 +96,5 @@ func (s *Server) isRemoved(o session.Owner) bool {
 	multiNode := s.config.Site != nil
 	hadPassword := s.config.Auth != nil && !o.Certified
 	hasLostPassword := hadPassword && a.PasswordID == 0
-	return a.Removed || hasLostPassword && !multiNode
+	return a.Removed || (hasLostPassword && !multiNode)
 }

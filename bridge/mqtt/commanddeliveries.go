@@ -152,7 +152,7 @@ type outgoingCommand struct {
 // outgoing returns the command in an admitted message. It returns nil for ordinary messages, and also for an
 // observer's copy, because an observer must not be disconnected over a command meant for someone else.
 func (a *Admission) outgoing(delivery fanout.Delivery) *outgoingCommand {
-	if a.Message.Command == nil || a.Claim == nil && !delivery.Exact {
+	if a.Message.Command == nil || (a.Claim == nil && !delivery.Exact) {
 		return nil
 	}
 	return &outgoingCommand{claim: a.Claim, expires: a.Message.Expires}

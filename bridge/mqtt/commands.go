@@ -82,7 +82,7 @@ type CommandClaim interface {
 func (c *conn) admit(m *record.Message, delivery fanout.Delivery) Admission {
 	gate := c.gateFor(m)
 	inLog := m.Partition.Stream != ""
-	canWait := delivery.Retained || inLog && delivery.Share == nil
+	canWait := delivery.Retained || (inLog && delivery.Share == nil)
 	switch {
 	case gate == nil:
 		return Admission{Message: m}
@@ -96,7 +96,7 @@ func (c *conn) admit(m *record.Message, delivery fanout.Delivery) Admission {
 func (c *conn) gateFor(m *record.Message) CommandGate {
 	commands := c.s.config.Commands
 	d := c.deliveries
-	if commands == nil || m.Command == nil && !commands.Allows(m.Topic) {
+	if commands == nil || (m.Command == nil && !commands.Allows(m.Topic)) {
 		return nil
 	}
 	if d.commands == nil {

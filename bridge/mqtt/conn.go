@@ -249,7 +249,7 @@ func (c *conn) updateProgress(now time.Time) {
 	if tlsConnOf(c.net) != nil && tcp.ReceivedAt.After(last) { // reads return only complete TLS records
 		last = tcp.ReceivedAt
 	}
-	if sendsLarge && tcp.Pending > 0 || c.in.Buffered() >= progress.MinBytes {
+	if (sendsLarge && tcp.Pending > 0) || c.in.Buffered() >= progress.MinBytes {
 		last = last.Add(max(0, min(c.s.limits.WriteTimeout-c.keepAlive, now.Sub(last))))
 	}
 	if tcp.Pending == 0 {

@@ -274,7 +274,7 @@ func (c *conn) reject(err error) {
 		return
 	}
 	c.endLocked(perr.Reason, perr.Detail)
-	if c.version == 0 || c.version < packet.V5 && isProtocolViolation(perr.Reason) {
+	if c.version == 0 || (c.version < packet.V5 && isProtocolViolation(perr.Reason)) {
 		return
 	}
 	c.version = min(max(c.version, packet.V31), packet.V5)

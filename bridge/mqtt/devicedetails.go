@@ -100,7 +100,7 @@ type queue struct {
 // unavailable. Only one queue is counted at a time, so that operators can't take the CPU or the disk from devices.
 func (s *Server) countQueue(ctx context.Context, q *queue) (n int64, incomplete bool) {
 	q.state.Subscriptions = slices.DeleteFunc(q.state.Subscriptions, func(sub packet.Subscription) bool {
-		return fanout.SharedFilter(sub.Filter) != "" || sub.Options.QoS() == 0 && !q.hasQoS0
+		return fanout.SharedFilter(sub.Filter) != "" || (sub.Options.QoS() == 0 && !q.hasQoS0)
 	})
 	if len(q.state.Subscriptions) == 0 || len(q.state.Positions) == 0 {
 		return 0, false
@@ -141,7 +141,7 @@ func (q *queue) matches(topic string) bool {
 
 // holds reports whether a message on a topic that matches would be delivered.
 func (q *queue) holds(m *record.Message) bool {
-	if m.Expired(time.Now()) || m.QoS == 0 && !q.hasQoS0 {
+	if m.Expired(time.Now()) || (m.QoS == 0 && !q.hasQoS0) {
 		return false
 	}
 	wanted := false

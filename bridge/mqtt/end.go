@@ -125,7 +125,7 @@ func (c *conn) finish(err error) {
 	maybeOtherDevice := c.reason == packet.SessionTakenOver && !closedByClient(c.net) // the successor may be a different device
 	closed := c.close()
 	if maybeOtherDevice {
-		sharesID := closed || successor != nil && c.alternatesWith(successor)
+		sharesID := closed || (successor != nil && c.alternatesWith(successor))
 		if sharesID {
 			c.reportSharedID(successor)
 		}

@@ -252,7 +252,7 @@ func (i *idle) wake(c *conn) {
 
 // schedule arms the timer for a deadline. mu must be held.
 func (i *idle) schedule(at time.Duration) {
-	if at == 0 || i.next != 0 && i.next <= at {
+	if at == 0 || (i.next != 0 && i.next <= at) {
 		return
 	}
 	now := time.Since(i.startTime)

@@ -259,7 +259,7 @@ func runQoS2Client(t *testing.T, seed uint64) {
 	for _, r := range stored {
 		times[string(bytes.Clone(r.Value))]++
 	}
-	if len(stored) != p.sent || !p.same && len(times) != p.sent {
+	if len(stored) != p.sent || (!p.same && len(times) != p.sent) {
 		t.Errorf("seed %d: %d messages are stored as %d records with %d different payloads", seed, p.sent, len(stored), len(times))
 	}
 }

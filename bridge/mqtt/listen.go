@@ -111,14 +111,14 @@ func (l *listener) Close() error {
 // listener.
 func (s *Server) allowsAnonymous(l Listener, bound net.Addr) bool {
 	localWithoutUsers := s.config.Auth == nil && addressOf(bound).IsLoopback()
-	return l.Anonymous || localWithoutUsers && l.Passwords != RejectPasswords
+	return l.Anonymous || (localWithoutUsers && l.Passwords != RejectPasswords)
 }
 
 // ignoresPasswords computes listener.ignoresPasswords. Without Auth, the only real users are those named by
 // certificates.
 func (s *Server) ignoresPasswords(l Listener) bool {
 	hasCertificateUsers := slices.ContainsFunc(s.config.Listeners, func(l Listener) bool { return l.CAFile != "" && l.CertificateUser != certs.NoUser })
-	return l.Passwords == IgnorePasswords || s.config.Auth == nil && hasCertificateUsers
+	return l.Passwords == IgnorePasswords || (s.config.Auth == nil && hasCertificateUsers)
 }
 
 // Addrs returns the addresses of the open listeners, in the order of Config.Listeners.

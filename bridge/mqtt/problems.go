@@ -137,7 +137,7 @@ func isCertain(p *problem.Problem) bool {
 	if p.Kind == problem.DevicesRejected && p.Uncertain {
 		return p.Last.Sub(p.First) >= busyThreshold
 	}
-	return !p.Uncertain || p.Client != "" && p.Count >= minOccurrences
+	return !p.Uncertain || (p.Client != "" && p.Count >= minOccurrences)
 }
 
 // Recovered removes the entries of a previously rejected device that has now connected. Devices that have no

@@ -614,7 +614,7 @@ func (s *randomSubscriber) check(devices []*randomDevice) {
 	for _, d := range devices {
 		d.mu.Lock()
 		for _, m := range d.all {
-			if n, got := stored[m.payload], s.got[m.payload]; m.qos > 0 && strings.HasPrefix(m.topic, "all/") && (got < n || got > n && m.qos == 2) {
+			if n, got := stored[m.payload], s.got[m.payload]; m.qos > 0 && strings.HasPrefix(m.topic, "all/") && (got < n || (got > n && m.qos == 2)) {
 				s.g.t.Errorf("the subscriber received message %.20s with QoS %d %d times, and it is stored %d times", m.payload, m.qos, got, n)
 			}
 		}

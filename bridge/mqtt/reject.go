@@ -58,7 +58,7 @@ func isBridgeNotification(topic string) bool {
 // broker. Every message would loop forever, with nothing to mark it as a copy. Without the bridge, the source
 // stores each of that broker's messages once.
 func (c *conn) rejectLoop(p *packet.Subscribe) error {
-	if c.s.config.Bridges == nil || !c.bridge && c.notificationTopic == "" {
+	if c.s.config.Bridges == nil || (!c.bridge && c.notificationTopic == "") {
 		return nil
 	}
 	from, _ := netip.ParseAddrPort(c.net.RemoteAddr().String())

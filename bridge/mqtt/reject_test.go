@@ -101,7 +101,7 @@ func TestRejectedMessageDoesNotBlockOthers(t *testing.T) {
 					c.publishAcked("plant/a", 3)
 					if qos > 0 {
 						ack := c.expectAck([]packet.Type{0, packet.TypePuback, packet.TypePubrec}[qos])
-						if want := tc.code; ack.PacketID != 2 || v == packet.V5 && ack.Reason != want {
+						if want := tc.code; ack.PacketID != 2 || (v == packet.V5 && ack.Reason != want) {
 							t.Errorf("got %+v, want %s", ack, want)
 						}
 					}

@@ -216,7 +216,7 @@ func TestSubscriptionReadsFewPartitions(t *testing.T) {
 	for key, want := range map[string]int{"": 1, "{topic}": 1, "{1}": 4} {
 		r := newTestRouter(t, []record.Route{{Filter: "#", Stream: "s", Key: key}})
 		got := r.Partitions("a/b")
-		if len(got) != want || want == 1 && got[0] != r.resolve("a/b", "").partition {
+		if len(got) != want || (want == 1 && got[0] != r.resolve("a/b", "").partition) {
 			t.Errorf("key %q: got %v, want %d partitions", key, got, want)
 		}
 		if all := r.Partitions("a/+"); len(all) != 4 {

@@ -171,7 +171,7 @@ func (c *conn) resend(subscriptions []packet.Subscription) {
 
 // canRedeliver reports whether there is enough output space and memory for another delivery. mu must be held.
 func (c *conn) canRedeliver() bool {
-	return c.unwritten() == 0 || !c.isOutputFull() && c.reserve(unreservedBytes)
+	return c.unwritten() == 0 || (!c.isOutputFull() && c.reserve(unreservedBytes))
 }
 
 // rereadMessage returns the message for a delivery, retrying while the log is unreadable. It returns nil if only

@@ -127,7 +127,7 @@ func (t *tcpConn) Write(b []byte) (int, error) {
 	t.writes.Add(1)
 	defer t.writes.Add(-1)
 	n, file, err := t.try(syscall.Write, b, &t.writeDeadline)
-	if err == unix.EAGAIN || err == nil && n < len(b) {
+	if err == unix.EAGAIN || (err == nil && n < len(b)) {
 		if file == nil {
 			file = t.attach()
 		}

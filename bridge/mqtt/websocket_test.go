@@ -56,10 +56,10 @@ func TestWebSocketFrames(t *testing.T) {
 			nc := &fakeConn{in: []byte(tc.sent), step: step}
 			w := &webSocket{Conn: nc, ready: true}
 			got, err := io.ReadAll(w)
-			if errors.Is(err, errNoData) || err == nil && tc.err == "EOF" {
+			if errors.Is(err, errNoData) || (err == nil && tc.err == "EOF") {
 				err = nil
 			}
-			expected := err == nil && (tc.err == "" || tc.err == "EOF") || err != nil && tc.err != "" && strings.Contains(err.Error(), tc.err)
+			expected := (err == nil && (tc.err == "" || tc.err == "EOF")) || (err != nil && tc.err != "" && strings.Contains(err.Error(), tc.err))
 			if string(got) != tc.want || nc.out.String() != tc.response || !expected {
 				t.Errorf("%s, %d bytes at a time: got %.20q, response %q, %v; want %.20q, %q, %s", name, step, got, nc.out.String(), err, tc.want, tc.response, tc.err)
 			}

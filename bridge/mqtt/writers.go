@@ -23,7 +23,7 @@ func (w *writers) add(c *conn) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.queue = append(w.queue, c)
-	if w.running == 0 || len(w.queue) > writerBatchSize && w.running < runtime.GOMAXPROCS(0) {
+	if w.running == 0 || (len(w.queue) > writerBatchSize && w.running < runtime.GOMAXPROCS(0)) {
 		w.running++
 		c.s.serving.Go(w.run)
 	}

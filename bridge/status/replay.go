@@ -66,7 +66,7 @@ func (s *ReplayableRange) Add(o ReplayableRange) {
 
 // Earlier returns the earlier of two times, ignoring zero values.
 func Earlier(a, b time.Time) time.Time {
-	if a.IsZero() || !b.IsZero() && b.Before(a) {
+	if a.IsZero() || (!b.IsZero() && b.Before(a)) {
 		return b
 	}
 	return a

@@ -48,7 +48,7 @@ func textFiles(t *testing.T) (paths []string) {
 		switch {
 		case err != nil:
 			return err
-		case d.Name() == "testdata" || d.IsDir() && (d.Name() == ".git" || path == filepath.Join(root, "build")):
+		case d.Name() == "testdata" || (d.IsDir() && (d.Name() == ".git" || path == filepath.Join(root, "build"))):
 			return fs.SkipDir
 		case slices.Contains([]string{".md", ".go", ".toml", ".yml", ".yaml"}, filepath.Ext(path)):
 			paths = append(paths, path)

@@ -177,7 +177,7 @@ func (c *checker) replicas(b *storedBatch) (n int) {
 		log := &g.disk.log
 		if g.ignoresFsync() && c.s.partitionState().InISR(c.s.nodeID(g)) {
 			n++
-		} else if i := log.find(b.base); b.next <= log.end && i < len(log.batches) && log.batches[i].uid == b.uid || log.start > b.base {
+		} else if i := log.find(b.base); (b.next <= log.end && i < len(log.batches) && log.batches[i].uid == b.uid) || log.start > b.base {
 			n++
 		}
 	}

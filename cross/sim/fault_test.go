@@ -81,7 +81,7 @@ func (s *Simulation) inject(f fault) bool {
 	case oneWay:
 		s.cutFor(func(a, b int) bool { return a == g.n && b == o.n })
 	case pair:
-		s.cutFor(func(a, b int) bool { return a == g.n && b == o.n || a == o.n && b == g.n })
+		s.cutFor(func(a, b int) bool { return (a == g.n && b == o.n) || (a == o.n && b == g.n) })
 	case split:
 		half := s.random.IntN(1 << len(s.gateways))
 		s.cutFor(func(a, b int) bool { return half>>a&1 != half>>b&1 })
@@ -164,7 +164,7 @@ func (g *gateway) resume() {
 // sync, because records could then be lost permanently.
 func (s *Simulation) replaceDisk(g *gateway) bool {
 	p := s.partitionState()
-	if !g.up || p == nil || s.MinInsync > 1 && len(p.ISR) < 2 && s.chance(0.8) {
+	if !g.up || p == nil || (s.MinInsync > 1 && len(p.ISR) < 2 && s.chance(0.8)) {
 		return false
 	}
 	g.crash(true)

@@ -28,7 +28,7 @@ const (
 
 // blocks reports whether a gateway can't connect to another one.
 func (f *linkFault) blocks(from, to *gateway) bool {
-	return from != to && (to == f.victim || from == f.victim && !f.oneWay)
+	return from != to && (to == f.victim || (from == f.victim && !f.oneWay))
 }
 
 // request is like send, for a message on a connection that the sender opened.
@@ -67,13 +67,13 @@ func (s *Simulation) breakLinks() {
 		return g.incarnation == 0 || g.disk.log.EndOffset() < committed
 	}
 	s.until(s.now+insyncWithin, func() bool {
-		return s.Violation != nil || s.insync() && !slices.ContainsFunc(s.partitionState().ISR, isBehind)
+		return s.Violation != nil || (s.insync() && !slices.ContainsFunc(s.partitionState().ISR, isBehind))
 	})
 	if s.chance(0.5) { // a leader that has just started, with followers that are also still recovering
 		for _, g := range s.gateways {
 			s.restart(g, true, 10*time.Millisecond)
 		}
-		s.until(s.now+insyncWithin, func() bool { return s.Violation != nil || s.gateways[0].up && s.insync() })
+		s.until(s.now+insyncWithin, func() bool { return s.Violation != nil || (s.gateways[0].up && s.insync()) })
 	}
 	began, hasViolation := s.now, func() bool { return s.Violation != nil }
 	s.link = linkFault{victim: s.leader(), oneWay: s.chance(0.5), reported: s.now + s.randomBetween(time.Second, 12*time.Second)}

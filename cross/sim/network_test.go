@@ -12,7 +12,7 @@ func (s *Simulation) send(from, to *gateway, do func()) {
 		s.count("duplicated messages")
 	}
 	for range messages {
-		if s.cut[from.n][to.n] || s.chance(s.Loss) && from != to {
+		if s.cut[from.n][to.n] || (s.chance(s.Loss) && from != to) {
 			s.count("dropped messages")
 			continue
 		}

@@ -169,7 +169,7 @@ func (s *Simulation) electUncleanly() {
 	if s.faultsEnded > 0 {
 		timeout = 6 * time.Second
 	}
-	if !s.Unclean && !s.disksLost || s.now-s.leaderSeen <= timeout {
+	if (!s.Unclean && !s.disksLost) || s.now-s.leaderSeen <= timeout {
 		return
 	}
 	ends := map[metadata.NodeID]metadata.LogEnd{}

@@ -58,7 +58,7 @@ func (p Pattern) String() string { return patterns[p].name }
 func (b *Board) Show(p Pattern) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if p == b.pattern || p < ShuttingDown && b.pattern >= ShuttingDown {
+	if p == b.pattern || (p < ShuttingDown && b.pattern >= ShuttingDown) {
 		return
 	}
 	b.pattern = p

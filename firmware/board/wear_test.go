@@ -50,10 +50,10 @@ func TestWearOfSteadyLoad(t *testing.T) {
 		if all, own := float64(l.Bytes)/l.Seconds*hour, float64(l.Journal)/l.Seconds*hour; math.Abs(all-perHour) > 1 || math.Abs(own-perHour/2) > 1 {
 			t.Fatalf("call %d: got %+v, which is %.1f and %.1f bytes per hour, want %d and %d", call, l, all, own, perHour, perHour/2)
 		}
-		if days := l.Seconds / daySeconds; days > 2 || call >= 24*4 && days < 1 {
+		if days := l.Seconds / daySeconds; days > 2 || (call >= 24*4 && days < 1) {
 			t.Fatalf("call %d: got %.2f days, want 1 to 2", call, days)
 		}
-		if p := l.PerDay(); call < 6*4 && p >= 0 || call >= 6*4 && math.Abs(p-24*perHour) > 1 {
+		if p := l.PerDay(); (call < 6*4 && p >= 0) || (call >= 6*4 && math.Abs(p-24*perHour) > 1) {
 			t.Fatalf("call %d: got %.1f bytes per day, want %d, after 6 hours", call, p, 24*perHour)
 		}
 	}

@@ -49,7 +49,7 @@ func (m *Machine) Check(fail func(option, problem string)) {
 	if m.Router != "" {
 		router, _ := netip.ParseAddr(m.Router)
 		require(m.Address != dhcp, "router", m.Router, "is only allowed with a static address, since DHCP sets its own router")
-		require(!static || network.Contains(router) && router != network.Addr(), "router", m.Router, "must be a different address in "+network.Masked().String())
+		require(!static || (network.Contains(router) && router != network.Addr()), "router", m.Router, "must be a different address in "+network.Masked().String())
 	}
 	for _, server := range m.DNS {
 		a, _ := netip.ParseAddr(server)
@@ -57,7 +57,7 @@ func (m *Machine) Check(fail func(option, problem string)) {
 	}
 	for _, server := range m.NTP {
 		a, err := netip.ParseAddr(server)
-		require(err == nil && a.Zone() == "" || validServer.MatchString(server), "ntp", server, `must be names or addresses like "ntp.example.org"`)
+		require((err == nil && a.Zone() == "") || validServer.MatchString(server), "ntp", server, `must be names or addresses like "ntp.example.org"`)
 	}
 }
 
@@ -71,7 +71,7 @@ func isHostAddress(p netip.Prefix) bool {
 	}
 	hostMask := uint32(math.MaxUint32) >> p.Bits()
 	host := binary.BigEndian.Uint32(a.AsSlice()) & hostMask
-	return p.Bits() >= 31 || host != 0 && host != hostMask
+	return p.Bits() >= 31 || (host != 0 && host != hostMask)
 }
 
 // Variables returns the options as shell assignments for the setup script. They must have passed Check. If

@@ -132,7 +132,7 @@ func (d *decider) leaders() {
 			return
 		}
 		relievesEvacuated := d.img.Members[p.Leader].Evacuated && !d.img.Members[n].Evacuated
-		if p.Leader == metadata.NoNode || relievesEvacuated && !d.isIsolated(id, p, n) {
+		if p.Leader == metadata.NoNode || (relievesEvacuated && !d.isIsolated(id, p, n)) {
 			d.elect(id, p, n)
 		}
 	})

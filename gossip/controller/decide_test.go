@@ -185,7 +185,7 @@ func TestDecideBalancesNewGateway(t *testing.T) {
 	forEachPartition(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		added := without(p.Replicas, before.Partition(id).Replicas...)
 		moved += len(added)
-		if len(added) > 1 || len(added) == 1 && added[0] != 4 {
+		if len(added) > 1 || (len(added) == 1 && added[0] != 4) {
 			t.Errorf("%s: replicas were added at %v, want only gateway 4", id, added)
 		}
 	})

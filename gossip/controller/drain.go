@@ -27,7 +27,7 @@ func (d *draft) putDrain(x *metadata.PutDrain) metadata.Result {
 	}
 	equal := old.LeaderEpoch == x.LeaderEpoch && bytes.Equal(old.Cursor, x.Cursor)
 	sequenced := x.LeaderEpoch == old.LeaderEpoch && x.Seq != 0
-	stale := x.Seq < old.Seq || x.Seq == old.Seq && !equal
+	stale := x.Seq < old.Seq || (x.Seq == old.Seq && !equal)
 	if sequenced && stale {
 		return reject(metadata.ErrInvalidUpdateVersion, "%s: cursor %d arrived after cursor %d", x.Partition, x.Seq, old.Seq)
 	}

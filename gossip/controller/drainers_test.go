@@ -79,7 +79,7 @@ func TestDrainersFollowUplinks(t *testing.T) {
 			t.Errorf("%s: %d moves, want %d", name, made, moves)
 		}
 		for i, n := range want {
-			if got := by[metadata.NodeID(i+1)]; got < n-1 || got > n+1 || n == 0 && got != 0 {
+			if got := by[metadata.NodeID(i+1)]; got < n-1 || got > n+1 || (n == 0 && got != 0) {
 				t.Errorf("%s: drained by %v, want %v", name, by, want)
 			}
 		}

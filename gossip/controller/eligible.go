@@ -18,7 +18,7 @@ import (
 // never holds for a stream with weaker acks, where the leader acknowledges on its own and a replica outside
 // the ISR may lack any number of records. It always holds for an adopted stream, which accepts no records.
 func hasFrozenWatermark(c metadata.StreamConfig, p *metadata.PartitionState) bool {
-	return metadata.IsAdopted(c.Name) || c.Acks == metadata.AcksAll && len(p.ISR) < MinInsync(c, p.Settled())
+	return metadata.IsAdopted(c.Name) || (c.Acks == metadata.AcksAll && len(p.ISR) < MinInsync(c, p.Settled()))
 }
 
 // nextELR returns the ELR of next, the state that follows old.

@@ -146,7 +146,7 @@ func checkPartition(img *metadata.Image, id metadata.PartitionID, p *metadata.Pa
 // ValidateStep returns an error if no single change could lead from one image to the other. For example,
 // epochs, incarnations and IDs never decrease.
 func ValidateStep(before, after *metadata.Image) error {
-	if after.NextID < before.NextID || before.Site != "" && after.Site != before.Site {
+	if after.NextID < before.NextID || (before.Site != "" && after.Site != before.Site) {
 		return fmt.Errorf("the next node ID decreased from %d to %d, or the site %q became %q", before.NextID, after.NextID, before.Site, after.Site)
 	}
 	for n, b := range before.Members {
@@ -208,7 +208,7 @@ func checkEpochs(b, a *metadata.PartitionState, newGeneration bool) error {
 		return fmt.Errorf("a replica that was not in sync became eligible")
 	case a.Leader != b.Leader && leaderDelta == 0:
 		return fmt.Errorf("a new leader in the same epoch")
-	case a.Unclean < b.Unclean || a.Unclean > b.Unclean && !newSoleLeader:
+	case a.Unclean < b.Unclean || (a.Unclean > b.Unclean && !newSoleLeader):
 		return fmt.Errorf("an unclean election must begin a leader epoch with one replica in sync")
 	case a.Unclean == b.Unclean && hadLeader && replacedISR:
 		return fmt.Errorf("no member of the old ISR is in the new one")

@@ -65,7 +65,7 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 		d.recordDiskLoss(&old)
 	}
 
-	hasLostRecords := diskReplaced || newIncarnation && r.Unclean
+	hasLostRecords := diskReplaced || (newIncarnation && r.Unclean)
 	forEachPartition(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		next := *p
 		newLeaderEpoch := false
@@ -78,7 +78,7 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 			newLeaderEpoch = true
 		}
 		d.put(id, next, newLeaderEpoch)
-		if hasLostRecords || newIncarnation && r.Restored {
+		if hasLostRecords || (newIncarnation && r.Restored) {
 			d.disqualify(id, m.ID)
 		}
 	})

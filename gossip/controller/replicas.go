@@ -59,7 +59,7 @@ func (d *decider) rescue() (proposed bool) {
 	for _, id := range short {
 		p := d.img.Partition(id)
 		isDead := func(n metadata.NodeID) bool {
-			return d.isDeadFor(n, d.policy.RescueAfter) || d.hasFailingDisk(d.img.Members[n]) && !p.InISR(n)
+			return d.isDeadFor(n, d.policy.RescueAfter) || (d.hasFailingDisk(d.img.Members[n]) && !p.InISR(n))
 		}
 		alive := slices.DeleteFunc(slices.Clone(p.Replicas), isDead)
 		dead := slices.DeleteFunc(finalReplicas(p), func(n metadata.NodeID) bool { return !isDead(n) })

@@ -29,7 +29,7 @@ func scoreFor(id metadata.PartitionID, m *metadata.Member) score {
 
 // beats reports whether s is a better score than b.
 func (s score) beats(b score) bool {
-	return s.hash > b.hash || s.hash == b.hash && s.id < b.id
+	return s.hash > b.hash || (s.hash == b.hash && s.id < b.id)
 }
 
 // mix is the finalizer of SplitMix64. It is needed because FNV's upper bits are nearly

@@ -109,7 +109,7 @@ func (q *Quorum) hasLongestLog(b ballot) bool {
 
 // isBefore compares the last entries of two logs the way raft does: by term, then by index.
 func (e entryID) isBefore(o entryID) bool {
-	return e.term < o.term || e.term == o.term && e.index < o.index
+	return e.term < o.term || (e.term == o.term && e.index < o.index)
 }
 
 // queryAll requests the status of the named gateways. It returns the responses of those that are reachable

@@ -31,7 +31,7 @@ func (q *Quorum) Suspect(name string) {
 // replaceLeader starts an election to replace the named leader, unless another gateway does so first.
 func (q *Quorum) replaceLeader(r *raft.Raft, name string) {
 	rank := q.rank(name)
-	if _, leader := r.LeaderWithID(); rank < 0 || leader != "" && string(leader) != name {
+	if _, leader := r.LeaderWithID(); rank < 0 || (leader != "" && string(leader) != name) {
 		return
 	}
 	select {

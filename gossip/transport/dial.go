@@ -115,7 +115,7 @@ func (c *credentials) dial(ctx context.Context, addr, protocol string, segment i
 	config.NextProtos = []string{protocol, c.keyProtocol}
 	t := tls.Client(raw, config)
 	err = t.HandshakeContext(ctx)
-	if err == nil && t.ConnectionState().NegotiatedProtocol != protocol || isRemoteALPN(err) {
+	if (err == nil && t.ConnectionState().NegotiatedProtocol != protocol) || isRemoteALPN(err) {
 		err = ErrUnknownProtocol
 	}
 	if errors.Is(err, context.DeadlineExceeded) {

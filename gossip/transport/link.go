@@ -81,7 +81,7 @@ func (p *Port) NeedsProbe(addr string) bool {
 	p.links.mu.Lock()
 	defer p.links.mu.Unlock()
 	start, ok := p.links.dialing[addr]
-	return ok && time.Since(start) >= time.Second || p.links.small[addr]
+	return (ok && time.Since(start) >= time.Second) || p.links.small[addr]
 }
 
 // Probe tests the link to another site port by connecting with the given protocol. If large packets are

@@ -204,7 +204,7 @@ func TestSeveralKeys(t *testing.T) {
 		for k, b := range ports {
 			common := slices.ContainsFunc(sets[i], func(key sitekey.Key) bool { return slices.Contains(sets[k], key) })
 			c, err := dial(t, a, b.Addr(), "one")
-			if common != (err == nil) || !common && !errors.Is(err, sitekey.ErrKeyMismatch) {
+			if common != (err == nil) || (!common && !errors.Is(err, sitekey.ErrKeyMismatch)) {
 				t.Errorf("gateway %d dials %d: got %v, want a connection: %v", i, k, err, common)
 				continue
 			}

@@ -47,7 +47,7 @@ func (l *lease) detectConflict(owner string, process uint64, now time.Time) {
 		// proves nothing, whatever its hardware address, because a WiFi repeater or a router with proxy ARP
 		// rewrites it.
 		responses := l.network.responses()
-		if len(responses) > 1 || l.holds() && len(responses) > 0 {
+		if len(responses) > 1 || (l.holds() && len(responses) > 0) {
 			l.deliver(owner, message{Kind: sighting, From: l.name, Process: process, Responses: responses})
 		}
 	case now.Sub(c.probedAt) >= conflictProbeInterval:

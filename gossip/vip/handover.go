@@ -90,7 +90,7 @@ func (h *handover) successor(now time.Time) (name string) {
 	best := h.fitness
 	for from, series := range h.offers {
 		isSteady := now.Sub(series.last) <= offerLifetime && series.last.Sub(series.first) >= handoverAfter
-		isBetter := series.fitness < best || series.fitness == best && from < name
+		isBetter := series.fitness < best || (series.fitness == best && from < name)
 		if isSteady && isBetter && !series.isTentative {
 			name = from
 			best = series.fitness

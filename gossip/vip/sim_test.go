@@ -223,7 +223,7 @@ func (n *node) Alive() (names []string) {
 }
 
 func (n *node) responder() (string, error) {
-	if h := n.currentOwner(); n.hasOtherHost || n.probed && h != nil && h != n {
+	if h := n.currentOwner(); n.hasOtherHost || (n.probed && h != nil && h != n) {
 		return otherHostHardware, nil
 	}
 	return "", nil

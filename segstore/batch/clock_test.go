@@ -32,7 +32,7 @@ func TestClockMarks(t *testing.T) {
 		{"unset " + strings.Repeat("b", maxBootName+1) + " 5", "", 0, false},
 	} {
 		boot, monotonic, ok := ParseClockMark([]byte(tc.value))
-		if ok != tc.ok || ok && (string(boot) != tc.boot || monotonic != tc.monotonic) {
+		if ok != tc.ok || (ok && (string(boot) != tc.boot || monotonic != tc.monotonic)) {
 			t.Errorf("%q: got %q, %d, %v; want %q, %d, %v", tc.value, boot, monotonic, ok, tc.boot, tc.monotonic, tc.ok)
 		}
 		if written := string(AppendClockMark(nil, tc.boot, tc.monotonic)); ok && written != tc.value {

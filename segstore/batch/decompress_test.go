@@ -84,7 +84,7 @@ func TestDecompressReusesItsBuffer(t *testing.T) {
 	buf, want := bytes.Repeat([]byte{0xff}, 1<<20), repetitive(5000)
 	for _, form := range forms {
 		got, err := decompress(buf, form.codec, form.compress(want), len(want))
-		if err != nil || !bytes.Equal(got, want) || form.codec != metadata.CodecNone && &got[0] != &buf[0] {
+		if err != nil || !bytes.Equal(got, want) || (form.codec != metadata.CodecNone && &got[0] != &buf[0]) {
 			t.Errorf("%s: got %d bytes, want %d in the same buffer (%v)", form.name, len(got), len(want), err)
 		}
 		if _, err := decompress(buf, form.codec, form.compress(want), len(want)-1); !errors.Is(err, ErrTooLarge) {

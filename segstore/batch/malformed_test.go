@@ -102,7 +102,7 @@ func TestNext(t *testing.T) {
 				count++
 			}
 		}
-		if err != nil && !errors.Is(err, ErrTruncated) || count > 4 {
+		if (err != nil && !errors.Is(err, ErrTruncated)) || count > 4 {
 			t.Fatalf("cut at %d: %d batches, %v; want at most 4, and no error or ErrTruncated", cut, count, err)
 		}
 	}

@@ -177,7 +177,7 @@ func (q *Queue) send() {
 		if it.sent {
 			continue
 		}
-		if len(q.inFlight) >= limit || i > 0 && it.producer.ID != q.window[i-1].producer.ID {
+		if len(q.inFlight) >= limit || (i > 0 && it.producer.ID != q.window[i-1].producer.ID) {
 			return
 		}
 		a := &Attempt{Item: it}

@@ -109,7 +109,7 @@ func TestClockNumbers(t *testing.T) {
 	}
 	for i := range math.MaxInt16 + 100 {
 		p := c.batchProducer(clockMark{unset: true, timeAtBoot: int64(i) * 1000})
-		if i < math.MaxInt16 && int(p.Epoch) != i+1 || i >= math.MaxInt16 && p.Epoch > 0 {
+		if (i < math.MaxInt16 && int(p.Epoch) != i+1) || (i >= math.MaxInt16 && p.Epoch > 0) {
 			t.Fatalf("clock %d: got number %d, want %d, or no positive number above %d", i+1, p.Epoch, i+1, math.MaxInt16)
 		}
 	}

@@ -189,7 +189,7 @@ func TestEveryDamagedByte(t *testing.T) {
 				offset := int64(100 + i)
 				b := index[slices.IndexFunc(index, func(b Block) bool { return b.Next > offset })]
 				isHit := int64(b.Pos) <= pos && pos < b.end()
-				if got, ok := found[offset]; ok && !bytes.Equal(got, one) || !ok && !isHit {
+				if got, ok := found[offset]; (ok && !bytes.Equal(got, one)) || (!ok && !isHit) {
 					t.Fatalf("byte %d damaged, index damaged %t: batch %d is lost or changed, its block is at %d to %d", pos, withoutIndex, offset, b.Pos, b.end())
 				}
 			}
@@ -208,7 +208,7 @@ func TestTruncatedFile(t *testing.T) {
 				want += int(b.Next - b.First)
 			}
 		}
-		if found, err := salvage(file[:size]); len(found) != want || err != nil && !errors.Is(err, ErrDamaged) {
+		if found, err := salvage(file[:size]); len(found) != want || (err != nil && !errors.Is(err, ErrDamaged)) {
 			t.Fatalf("%d of %d bytes: %d batches, error %v; want %d", size, len(file), len(found), err, want)
 		}
 	}

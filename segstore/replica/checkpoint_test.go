@@ -114,7 +114,7 @@ func TestProducersAreRestoredAfterReadError(t *testing.T) {
 			g.disk.badSegments.Store(!recovers)
 			time.Sleep(replayReadTimeout)
 			err := g.deliver(batches[1], testPartition)
-			if recovers && err != nil || !recovers && !errors.Is(err, ErrUnknownProducer) {
+			if (recovers && err != nil) || (!recovers && !errors.Is(err, ErrUnknownProducer)) {
 				t.Errorf("the disk recovers: %t; the retry got %v", recovers, err)
 			}
 			g.wantBounds(0, 10*int64(len(batches)+1))

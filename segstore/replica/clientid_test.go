@@ -35,7 +35,7 @@ func TestClientEpochs(t *testing.T) {
 		{"next epoch with a gap", 2, 10, false, ErrUnknownProducer},
 	} {
 		err := p.checkSequence(header(ClientProducerID("mes", id, c.epoch), c.sequence, 10))
-		if _, duplicate := errors.AsType[*DuplicateError](err); duplicate != c.duplicate || !duplicate && !errors.Is(err, c.want) {
+		if _, duplicate := errors.AsType[*DuplicateError](err); duplicate != c.duplicate || (!duplicate && !errors.Is(err, c.want)) {
 			t.Errorf("%s: %v, want %v, duplicate %v", c.name, err, c.want, c.duplicate)
 		}
 	}

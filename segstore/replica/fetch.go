@@ -103,9 +103,9 @@ func (m *Manager) Fetch(ctx context.Context, r *FetchRequest) *FetchResponse {
 		remaining -= len(part.Records)
 		followerMustAct := part.Err != nil || part.Diverging != nil || len(part.Records) > 0
 		switch {
-		case followerMustAct || changed && fp.HasSubscribers:
+		case followerMustAct || (changed && fp.HasSubscribers):
 			return part, sendNow
-		case changed || expired && remaining > 0: // a response in an earlier session may have been lost
+		case changed || (expired && remaining > 0): // a response in an earlier session may have been lost
 			return part, sendSoon
 		case remaining <= 0:
 			return part, deferred

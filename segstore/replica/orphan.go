@@ -71,7 +71,7 @@ func (m *Manager) checkStream(name string, id uint64) error {
 	c, _ := m.cfg.Store.Stream(name)
 	for n := range c.Partitions {
 		storedID := m.cfg.Store.State().Get(streamKey(metadata.PartitionID{Stream: name, Partition: n}))
-		recreated = recreated || len(storedID) == 8 && binary.BigEndian.Uint64(storedID) != id
+		recreated = recreated || (len(storedID) == 8 && binary.BigEndian.Uint64(storedID) != id)
 	}
 	if recreated {
 		if err := m.orphanStream(name); err != nil {
@@ -276,7 +276,7 @@ func (m *Manager) RemoveDeleted(stream string) (bool, error) {
 	for n := range c.Partitions {
 		id := metadata.PartitionID{Stream: stream, Partition: n}
 		createdAt := m.cfg.Store.State().Get(streamKey(id)) // a stream's ID is the index of the change that created it
-		wasReplicated = wasReplicated || len(createdAt) == 8 && binary.BigEndian.Uint64(createdAt) < image.Index
+		wasReplicated = wasReplicated || (len(createdAt) == 8 && binary.BigEndian.Uint64(createdAt) < image.Index)
 		if log := m.cfg.Store.Log(id); log.StartOffset() < log.EndOffset() {
 			resets = append(resets, segstore.Entry{Log: log, Reset: true, Offset: log.EndOffset()})
 		}

@@ -187,7 +187,7 @@ func (ps *Producers) Insert(h *batch.Header, base int64) {
 	}
 	ps.end = max(ps.end, s.end)
 	p.insert(s)
-	p.hasOlder = p.hasOlder || h.Producer.Sequence != 0 && p.window[0] == s
+	p.hasOlder = p.hasOlder || (h.Producer.Sequence != 0 && p.window[0] == s)
 }
 
 func (p *producer) insert(s batchInfo) {
@@ -340,7 +340,7 @@ func (ps *Producers) ClearIfStale(log Log) {
 // Matches reports whether a stored table was built from the records that are now in the log.
 func (ps *Producers) Matches(log Log) bool {
 	epoch, end := log.EndOffsetForEpoch(ps.epoch)
-	return ps.end <= log.StartOffset() || epoch == ps.epoch && end >= ps.end
+	return ps.end <= log.StartOffset() || (epoch == ps.epoch && end >= ps.end)
 }
 
 func lastSequence(h *batch.Header) int32 {

@@ -106,7 +106,7 @@ func DecodeProducers(b []byte) (*Producers, error) {
 	t.epoch = int32(d.offset(math.MaxInt32)) - 1
 	for len(d.b) > 0 && d.err == nil {
 		id, p := d.producer(t.end)
-		t.maybeIncomplete = t.maybeIncomplete || p != nil && p.n == 0
+		t.maybeIncomplete = t.maybeIncomplete || (p != nil && p.n == 0)
 		if t.byID[id] = p; len(t.byID) > MaxProducers+MaxClientProducers {
 			return nil, fmt.Errorf("%w: more than %d", errProducers, MaxProducers+MaxClientProducers)
 		}

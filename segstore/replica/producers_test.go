@@ -344,7 +344,7 @@ func TestProducersInsert(t *testing.T) {
 		}
 		for id, exp := range want.byID {
 			g := got.byID[id]
-			if g.n != exp.n || g.window != exp.window || exp.hasOlder && !g.hasOlder {
+			if g.n != exp.n || g.window != exp.window || (exp.hasOlder && !g.hasOlder) {
 				t.Fatalf("seed %d, producer %d: %+v, want %+v", seed, id, g, exp)
 			}
 		}

@@ -67,7 +67,7 @@ func (g *fakeGateway) wantRead(want []byte, wantLost int64) {
 			at, rest = h.NextOffset(), rest[h.Size():]
 		}
 	}
-	if lost != wantLost || want != nil && !bytes.Equal(all, want) {
+	if lost != wantLost || (want != nil && !bytes.Equal(all, want)) {
 		t.Fatalf("%d records lost, %d bytes read; want %d and %d", lost, len(all), wantLost, len(want))
 	}
 }
@@ -217,7 +217,7 @@ func TestRepairReportsUnverifiedRecords(t *testing.T) {
 		g.damage(sent[1])
 		g.m.cfg.Peers = &wrongPeers{Peers: g.m.cfg.Peers, response: &RepairFetchResponse{Records: bytes.Repeat([]byte{7}, 200)}}
 		s := g.awaitReason(10, 19)
-		if len(s.WaitingFor) != 0 || !slices.Equal(s.Unverified, []metadata.NodeID{other.node}) || !strings.Contains(s.Reason, "gateway g2") && !strings.Contains(s.Reason, "gateway g1") {
+		if len(s.WaitingFor) != 0 || !slices.Equal(s.Unverified, []metadata.NodeID{other.node}) || (!strings.Contains(s.Reason, "gateway g2") && !strings.Contains(s.Reason, "gateway g1")) {
 			t.Errorf("status %+v, want gateway %d only as unverified, with its name in the reason", s, other.node)
 		}
 		g.m.cfg.Peers = &wrongPeers{Peers: g.m.cfg.Peers, response: &RepairFetchResponse{Err: ErrNoLeader}}

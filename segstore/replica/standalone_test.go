@@ -97,7 +97,7 @@ func TestStandaloneStoresBatchesOnce(t *testing.T) {
 			g.cutPower(uint64(round))
 			for i, done := range responses {
 				a := g.deliverOne(batches[i])
-				if first := <-done; a.Err != nil || first.Err == nil && first.BaseOffset != a.BaseOffset {
+				if first := <-done; a.Err != nil || (first.Err == nil && first.BaseOffset != a.BaseOffset) {
 					t.Fatalf("round %d, batch %d: offset %d, error %v; the first response was offset %d, error %v", round, i, a.BaseOffset, a.Err, first.BaseOffset, first.Err)
 				}
 			}

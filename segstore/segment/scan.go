@@ -69,7 +69,7 @@ func Scan(r io.ReaderAt, h Header, seqEnd uint64, fn func(Commit) error, damaged
 		if ioErr != nil {
 			return pos, ioErr
 		}
-		if at == 0 || seqEnd != 0 && next >= seqEnd {
+		if at == 0 || (seqEnd != 0 && next >= seqEnd) {
 			return pos, nil
 		}
 		damaged(&Damage{SegmentID: h.ID, From: pos, To: at, FirstSeq: seq, LastSeq: next - 1, Cause: err})

@@ -140,7 +140,7 @@ func (t *Table) Name() string { return t.c.Name }
 
 // Exists reports whether the table's stream exists. The stream is created when the first value is stored.
 func (t *Table) Exists() bool {
-	return t.c.Store.Log(t.id) != nil || t.c.Replicas != nil && t.c.Replicas.Image().Partition(t.id) != nil
+	return t.c.Store.Log(t.id) != nil || (t.c.Replicas != nil && t.c.Replicas.Image().Partition(t.id) != nil)
 }
 
 // Leads reports whether this gateway leads the table's partition. It is meant for work that one gateway does
@@ -222,7 +222,7 @@ func (t *Table) makeReady(ctx context.Context) error {
 func (t *Table) Create(ctx context.Context) error {
 	// On a standalone gateway, the log exists before Config.CreateStream returns, but does not accept records
 	// yet.
-	if t.c.CreateStream == nil || t.c.Store.Log(t.id) != nil && len(t.creating) == 0 {
+	if t.c.CreateStream == nil || (t.c.Store.Log(t.id) != nil && len(t.creating) == 0) {
 		return nil
 	}
 	select {

@@ -32,7 +32,7 @@ func InMemory(dir string) string {
 		// The upper layer's path is not visible inside a container or if the initramfs mounted it, so its
 		// properties have to decide. Disk-backed file systems that lack FIEMAP, such as ZFS, have larger
 		// blocks.
-		if isRAMDisk(upperLayer(dir)) || int(fs.Bsize) == os.Getpagesize() && lacksExtents(dir) {
+		if isRAMDisk(upperLayer(dir)) || (int(fs.Bsize) == os.Getpagesize() && lacksExtents(dir)) {
 			return "an overlay file system"
 		}
 	}

@@ -380,9 +380,9 @@ func isTailed(name, wanted string) bool {
 	case wanted == metadata.RejectedStream:
 		return name == metadata.RejectedStream
 	case wanted != "":
-		return name == wanted || metadata.IsOrphan(name) && metadata.Origin(name) == wanted
+		return name == wanted || (metadata.IsOrphan(name) && metadata.Origin(name) == wanted)
 	}
-	return !metadata.IsReserved(name) || metadata.IsOrphan(name) && metadata.Origin(name) != metadata.AuditStream
+	return !metadata.IsReserved(name) || (metadata.IsOrphan(name) && metadata.Origin(name) != metadata.AuditStream)
 }
 
 // pass emits the batches that the partitions hold now, oldest first. Records that arrive meanwhile wait for the

@@ -79,7 +79,7 @@ func (s *Store) Import(ctx context.Context, hashes map[string]string) error {
 
 // Remove deletes a user. It returns [fault.NotFound] if there is none with that name.
 func (s *Store) Remove(ctx context.Context, name string) error {
-	if e := s.Find(name); e.Name == "" || e.Removed && !e.Ignored {
+	if e := s.Find(name); e.Name == "" || (e.Removed && !e.Ignored) {
 		return fault.NotFound.Errorf("%w: %q", users.ErrNoUser, name)
 	}
 	return s.Import(ctx, map[string]string{name: userlist.Removed})

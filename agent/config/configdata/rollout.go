@@ -125,7 +125,7 @@ func (s *Site) IsCanceled(candidate *Document) bool {
 	if s.Committed != nil && s.Committed.Site == candidate.Site && s.Committed.Revision >= candidate.Revision {
 		return !s.IsCommitted(candidate)
 	}
-	return s.Canceled.Revision == candidate.Revision || s.Proposed != nil && s.Proposed.Revision > candidate.Revision
+	return s.Canceled.Revision == candidate.Revision || (s.Proposed != nil && s.Proposed.Revision > candidate.Revision)
 }
 
 // MayStart reports whether it is the named gateway's turn to run d. Gateways start a proposed document one at

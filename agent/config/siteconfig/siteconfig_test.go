@@ -101,8 +101,8 @@ func TestDraftIncludesFiles(t *testing.T) {
 	}
 	await.NoError(t, next.Replace(filepath.Join(dir, "f"), "mqtt.acl_file = 'rules'\nkafka.ca_file = 'a/ca.pem'\nuplink.kafka.tls.ca_file = 'b/ca.pem'"))
 	two := document(t, next, 2)
-	if string(two.Files["rules"].Content) != "topic a" || len(two.Files) != 3 || string(two.Files["ca.pem"].Content)+string(two.Files["2-ca.pem"].Content) != "AB" &&
-		string(two.Files["ca.pem"].Content)+string(two.Files["2-ca.pem"].Content) != "BA" {
+	if string(two.Files["rules"].Content) != "topic a" || len(two.Files) != 3 || (string(two.Files["ca.pem"].Content)+string(two.Files["2-ca.pem"].Content) != "AB" &&
+		string(two.Files["ca.pem"].Content)+string(two.Files["2-ca.pem"].Content) != "BA") {
 		t.Errorf("files with the same name: got %+v", two)
 	}
 	if next, err = Edit(one.WithoutContent()); err != nil {

@@ -146,7 +146,7 @@ func isResponsibleFor(d *api.Document, p *api.Partition, stopping bool) bool {
 	if d.Site.HasHandedOver(p) {
 		return false
 	}
-	if d.Site == nil || p.Leader == d.Gateway.Name && !stopping {
+	if d.Site == nil || (p.Leader == d.Gateway.Name && !stopping) {
 		return true
 	}
 	reachable := func(name string) bool {

@@ -41,7 +41,7 @@ type stall struct {
 func (c *check) checkUplink() {
 	u := &c.Uplink
 	siteHasUplink := c.Site != nil && c.Site.HasUplink()
-	down := u.State == status.UplinkDown || u.State == status.UplinkConnecting && c.now.Sub(u.Since) >= minOutage
+	down := u.State == status.UplinkDown || (u.State == status.UplinkConnecting && c.now.Sub(u.Since) >= minOutage)
 	switch {
 	case !c.hasOutage(down, siteHasUplink):
 	case u.LastError == "":
@@ -79,7 +79,7 @@ func (c *check) hasOutage(down, siteHasUplink bool) bool {
 		}
 		done := p.HighWatermark - p.Backlog.Records
 		doneBefore, wasStuck := before[s.ID(p)]
-		if c.Drains(p) || wasStuck && done <= doneBefore {
+		if c.Drains(p) || (wasStuck && done <= doneBefore) {
 			c.h.stuck[s.ID(p)] = max(done, doneBefore)
 		}
 	}
@@ -141,7 +141,7 @@ func (s *stall) update(f *status.FlowStatus, now time.Time, up, maybeSlow bool) 
 		s.failed = f.FailedAt
 	}
 	stalled := up && now.Sub(s.since) >= maxStall
-	if f.State == status.DrainStopped || stalled && s.hasFailed(f, now, maybeSlow) {
+	if f.State == status.DrainStopped || (stalled && s.hasFailed(f, now, maybeSlow)) {
 		s.stopped = true
 	}
 }
@@ -151,7 +151,7 @@ func (s *stall) hasFailed(f *status.FlowStatus, now time.Time, maybeSlow bool) b
 		return f.State == status.DrainConnecting && f.FailedAt.IsZero() && now.Sub(s.since) >= maxOpening
 	}
 	repeated := f.FailedAt.After(s.failed)
-	return repeated || !maybeSlow && now.Sub(s.failed) >= failureGrace
+	return repeated || (!maybeSlow && now.Sub(s.failed) >= failureGrace)
 }
 
 // checkPacing covers the records that an operator, the daily budget or the schedule holds back.

@@ -166,7 +166,7 @@ func TestDrainStoppedTiming(t *testing.T) {
 			}
 			for code, want := range map[api.Code][2]int{api.DrainStopped: test.stopped, api.UplinkDown: test.down} {
 				at, hasBegun := first[code]
-				if hasBegun != (want[1] > 0) || hasBegun && (at < want[0] || at > want[1]) {
+				if hasBegun != (want[1] > 0) || (hasBegun && (at < want[0] || at > want[1])) {
 					t.Errorf("%s: active %t, from second %d on; want it to begin within %v", code, hasBegun, at, want)
 				}
 			}
@@ -246,7 +246,7 @@ func TestDLQDetail(t *testing.T) {
 		t.Helper()
 		h.with(d)
 		i := slices.IndexFunc(h.Active(), func(a api.ActiveWarning) bool { return a.Code == api.DeadLettersQueued })
-		if i < 0 && want != "" || i >= 0 && (want == "" || !strings.Contains(h.Active()[i].Detail, want)) {
+		if (i < 0 && want != "") || (i >= 0 && (want == "" || !strings.Contains(h.Active()[i].Detail, want))) {
 			t.Errorf("got %+v, want the detail %q", h.Active(), want)
 		}
 	}

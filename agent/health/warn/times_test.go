@@ -41,7 +41,7 @@ func TestTimeLimits(t *testing.T) {
 		var h Health
 		h.with(&api.Document{Uplink: status.Uplink{Brokers: []string{"kafka1:9092"}}, Streams: []api.Stream{{Name: "mqtt", Partitions: []api.Partition{p}}}})
 		active := h.Active()
-		if test.code == "" && len(active) > 0 || test.code != "" && (len(active) != 1 || active[0].Code != test.code) {
+		if (test.code == "" && len(active) > 0) || (test.code != "" && (len(active) != 1 || active[0].Code != test.code)) {
 			t.Errorf("%s: got %+v, want %q", name, active, test.code)
 			continue
 		}

@@ -191,7 +191,7 @@ func (t *BootTimes) observe(measured int64) {
 func (t *BootTimes) save() error {
 	this := boot{name: t.clock.source.Boot, at: t.current.Load()}
 	stored, isStored := t.find(this.name)
-	needed := t.clock.marked.Load() || t.site != nil && !t.clock.IsTrusted()
+	needed := t.clock.marked.Load() || (t.site != nil && !t.clock.IsTrusted())
 	if !isStored && !needed {
 		return nil
 	}
@@ -220,7 +220,7 @@ func (t *BootTimes) report(ctx context.Context) error {
 	for _, b := range all {
 		at, ok := t.site.BootAt(b.name)
 		missing := !ok && b.name == t.clock.source.Boot && !t.clock.IsTrusted()
-		if b.at == 0 || b.reported && !missing {
+		if b.at == 0 || (b.reported && !missing) {
 			continue
 		}
 		if !ok || at != b.at {

@@ -76,7 +76,7 @@ func updateTimes(t *testing.T, c *BootTimes) {
 func wantBoot(t *testing.T, c *BootTimes, n int, want time.Time) {
 	t.Helper()
 	at, ok := c.BootAt(bootName(n))
-	if ok != !want.IsZero() || ok && at != want.UnixMilli() {
+	if ok != !want.IsZero() || (ok && at != want.UnixMilli()) {
 		t.Errorf("boot %d: got %s (%v), want %s", n, time.UnixMilli(at).UTC(), ok, want.UTC())
 	}
 }

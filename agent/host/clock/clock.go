@@ -69,7 +69,7 @@ func (c *Clock) Check() string {
 		state = Unset
 	case before == Synced || c.source.Synced():
 		state = Synced
-	case before == RTC || c.source.RTC != nil && c.source.RTC(at.wall):
+	case before == RTC || (c.source.RTC != nil && c.source.RTC(at.wall)):
 		state = RTC
 	}
 	c.at.Store(at)

@@ -95,12 +95,12 @@ func (p *portOwner) findSocket(table string, at netip.AddrPort) string {
 	for lines := bufio.NewScanner(f); lines.Scan(); {
 		// sl local remote state queues timer retransmits uid timeout inode
 		fields := strings.Fields(lines.Text())
-		if len(fields) < 10 || fields[3] != listening && fields[3] != unconnected {
+		if len(fields) < 10 || (fields[3] != listening && fields[3] != unconnected) {
 			continue
 		}
 		host, port, _ := strings.Cut(fields[1], ":")
 		if port != fmt.Sprintf("%04X", at.Port()) ||
-			!at.Addr().IsUnspecified() && strings.Trim(host, "0") != "" && !strings.HasSuffix(host, kernelHost(at.Addr())) {
+			(!at.Addr().IsUnspecified() && strings.Trim(host, "0") != "" && !strings.HasSuffix(host, kernelHost(at.Addr()))) {
 			continue
 		}
 		if uid, err := strconv.Atoi(fields[7]); err == nil {

@@ -130,7 +130,7 @@ func (h *Heartbeat) Start(log *slog.Logger) (stop func()) {
 // sd_watchdog_enabled(3).
 func watchdogPeriod() time.Duration {
 	pid := os.Getenv("WATCHDOG_PID")
-	if os.Getenv("NOTIFY_SOCKET") == "" || pid != "" && pid != strconv.Itoa(os.Getpid()) {
+	if os.Getenv("NOTIFY_SOCKET") == "" || (pid != "" && pid != strconv.Itoa(os.Getpid())) {
 		return 0 // the variables are for another process
 	}
 	n, err := strconv.ParseUint(os.Getenv("WATCHDOG_USEC"), 10, 48)

@@ -59,7 +59,7 @@ func Find(file string) *Broker {
 		mounts, _ := os.Readlink(process + "/ns/mnt") // root in a container may not be allowed to read these
 		network, _ := os.Readlink(process + "/ns/net")
 		sharesFiles := func() bool { return mounts == ownMounts || sys.SameFile(process+"/root"+b.File, b.File) }
-		isHere := mounts == "" || network == ownNetwork && sharesFiles()
+		isHere := mounts == "" || (network == ownNetwork && sharesFiles())
 		if isHere && slices.ContainsFunc(ours, func(a string) bool { return Overlaps(theirs, a) }) {
 			return b
 		}

@@ -334,7 +334,7 @@ func (c *converter) isSame(s sharedFile, f namedFile) bool {
 	if s.from == nil {
 		return false
 	}
-	return s.path == f.path || c.Copy != nil && bytes.Equal(s.content, f.content)
+	return s.path == f.path || (c.Copy != nil && bytes.Equal(s.content, f.content))
 }
 
 func (c *converter) convertPasswordFile(l *listener, d *directive) {

@@ -66,7 +66,7 @@ func TestSyntax(t *testing.T) {
 				got = d.value
 			}
 		}
-		if got != want || want == "" && len(c.invalid) != 1 {
+		if got != want || (want == "" && len(c.invalid) != 1) {
 			t.Errorf("%q: got %q and %d invalid lines, want %q", lines, got, len(c.invalid), want)
 		}
 	}

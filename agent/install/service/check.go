@@ -162,7 +162,7 @@ func (s *Service) checkDir(key, dir string) error {
 	}
 	readOnly := s.unit.last("ProtectSystem") == "strict" && !s.isListed(resolve(dir), "ReadWritePaths", "BindPaths", "StateDirectory", "RuntimeDirectory")
 	quoted := sys.ShellQuote(dir)
-	if sys.CheckCreate(existing) != nil || readOnly && existing != dir {
+	if sys.CheckCreate(existing) != nil || (readOnly && existing != dir) {
 		problems = append(problems, "it must exist and belong to the user "+s.User)
 		hints = append(hints, fmt.Sprintf("sudo mkdir -p %s && sudo chown -R %s: %[1]s", quoted, s.User))
 	} else if lock := filepath.Join(dir, "lock"); exists(lock) && sys.CheckWrite(lock) != nil {
@@ -198,7 +198,7 @@ var errLowPort = errors.New("the service may not open such a low port")
 
 // checkLowPorts returns an error for each privileged port, unless the unit allows binding to them.
 func (s *Service) checkLowPorts(c *config.Config) (errs []error) {
-	if s.uid == 0 || slices.Contains(s.unit["AmbientCapabilities"], "CAP_NET_BIND_SERVICE") && !s.unit.isOn("PrivateUsers") {
+	if s.uid == 0 || (slices.Contains(s.unit["AmbientCapabilities"], "CAP_NET_BIND_SERVICE") && !s.unit.isOn("PrivateUsers")) {
 		return nil
 	}
 	first := 1024

@@ -68,7 +68,7 @@ func (s *Service) Validate(change Change) (config.Config, error) {
 		}
 		_, errs := s.check(c, staged)
 		errs = slices.DeleteFunc(errs, func(err error) bool {
-			return errors.Is(err, errLowPort) || change.Ignores != nil && change.Ignores(err)
+			return errors.Is(err, errLowPort) || (change.Ignores != nil && change.Ignores(err))
 		})
 		if len(errs) > 0 {
 			return StartErrors(errs)

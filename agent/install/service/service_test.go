@@ -115,7 +115,7 @@ func TestCheckRunsAsServiceUser(t *testing.T) {
 		c.put("etc/cistern/cistern.toml", test.text, 0o644)
 		c.put(dropInDir+"/x.conf", test.dropIn, 0o644)
 		c.find()
-		if err := c.Diagnose(); (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), string(c.text(test.want))) {
+		if err := c.Diagnose(); (err == nil) != (test.want == "") || (err != nil && !strings.Contains(err.Error(), string(c.text(test.want)))) {
 			t.Errorf("%s%s\ngot %v, want %q", test.text, test.dropIn, err, test.want)
 		}
 	}

@@ -179,7 +179,7 @@ func (t *takeover) plan() error {
 		}
 		active := t.s.State(Unit).Active == "active"
 		t.record = takeoverRecord{imported: m.imported, Text: m.files[config.MainFile], WasRunning: active, Replaces: t.record.IsUndone, Topics: t.record.Topics,
-			RestoresAll: active || !m.old.IsSite() && m.old.Uplink.Upstream() == config.UpstreamNone}
+			RestoresAll: active || (!m.old.IsSite() && m.old.Uplink.Upstream() == config.UpstreamNone)}
 		change.Files = m.files
 		t.change = &change
 		t.Notes = m.notes
@@ -207,12 +207,12 @@ func (t *takeover) isMosquittoPort(err error) bool {
 	if taken == "" {
 		return false
 	}
-	return errors.Is(err, listen.ErrMosquittoEnabled) || t.broker.PID != 0 && mosquitto.Overlaps(t.record.Listeners, taken)
+	return errors.Is(err, listen.ErrMosquittoEnabled) || (t.broker.PID != 0 && mosquitto.Overlaps(t.record.Listeners, taken))
 }
 
 // hasUnit reports whether the Mosquitto being replaced is the systemd unit, and is running or enabled.
 func (t *takeover) hasUnit() bool {
-	return listen.CheckMosquitto(t.s.root, &t.config) != nil || t.broker.PID != 0 && t.broker.PID == t.s.State(mosquitto.Unit).PID
+	return listen.CheckMosquitto(t.s.root, &t.config) != nil || (t.broker.PID != 0 && t.broker.PID == t.s.State(mosquitto.Unit).PID)
 }
 
 func (t *takeover) seedPath() string { return filepath.Join(t.config.Gateway.Data, streams.SeedFile) }

@@ -179,7 +179,7 @@ func (ch *Change) diff(l config.Layers) string {
 }
 
 func changedLines(diff string) []string {
-	return slices.DeleteFunc(strings.Split(diff, "\n"), func(line string) bool { return len(line) < 2 || line[0] != '+' && line[0] != '-' })
+	return slices.DeleteFunc(strings.Split(diff, "\n"), func(line string) bool { return len(line) < 2 || (line[0] != '+' && line[0] != '-') })
 }
 
 // Layers returns the inputs from which a gateway computed its configuration.

@@ -149,7 +149,7 @@ func (j *Join) AwaitSync(ctx context.Context, client *api.Client) (Membership, *
 		default:
 			inSync, outOfSync := CountInSync(d)
 			placementDone := inSync > 0 || time.Since(start) > placementTimeout
-			if late || outOfSync == 0 && placementDone {
+			if late || (outOfSync == 0 && placementDone) {
 				return Member, d, nil
 			}
 		}
@@ -171,7 +171,7 @@ const (
 // has rejected it.
 func HasSiteConfig(d *api.Document, revision int64) bool {
 	s := cmp.Or(d.SiteConfig, new(api.SiteConfigState))
-	return s.Revision >= revision && !s.RollingOut || s.Rejected != nil
+	return (s.Revision >= revision && !s.RollingOut) || s.Rejected != nil
 }
 
 // CountInSync returns how many of a gateway's replicas are in sync, and how many are not. The first count

@@ -74,7 +74,7 @@ func (s *Sender) topicPartitions(ctx context.Context, name string) ([]kafka.Topi
 
 // isTransient reports whether the upstream responded with an error that may clear within seconds.
 func isTransient(err error) bool {
-	return kerr.IsRetriable(err) && !errors.Is(err, kerr.UnknownTopicOrPartition) || errors.Is(err, kafka.ErrUnknownBroker)
+	return (kerr.IsRetriable(err) && !errors.Is(err, kerr.UnknownTopicOrPartition)) || errors.Is(err, kafka.ErrUnknownBroker)
 }
 
 // withRetry calls f until it succeeds, retriable returns false for its error, or the retry timeout expires.

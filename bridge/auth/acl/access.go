@@ -251,7 +251,7 @@ func (c *clientRules) mayUseAll(a access, filter string, except []string) bool {
 	if deniesAny(c.userRules, filter, except) {
 		return false
 	}
-	return allowsAll(c.userRules, a, filter) || allowsAll(c.patterns, a, filter) && !deniesAny(c.patterns, filter, except)
+	return allowsAll(c.userRules, a, filter) || (allowsAll(c.patterns, a, filter) && !deniesAny(c.patterns, filter, except))
 }
 
 func allowsAll(rules []rule, a access, filter string) bool {

@@ -294,7 +294,7 @@ func FuzzParse(f *testing.F) {
 		c.find("a/b")
 		c.maySubscribe("#")
 		for _, r := range append(c.userRules, c.patterns...) {
-			if !covers(r.filter, r.filter) || !covers("#", r.filter) && r.filter[0] != '$' {
+			if !covers(r.filter, r.filter) || (!covers("#", r.filter) && r.filter[0] != '$') {
 				t.Errorf("%q is not covered by itself and by #", r.filter)
 			}
 		}

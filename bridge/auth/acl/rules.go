@@ -140,7 +140,7 @@ func parseRule(text string) (r rule, err error) {
 func validPrefix(filter string) string {
 	levels := strings.Split(filter, "/")
 	for i, level := range levels {
-		if strings.ContainsAny(level, "#\x00") || len(level) > 1 && strings.Contains(level, "+") {
+		if strings.ContainsAny(level, "#\x00") || (len(level) > 1 && strings.Contains(level, "+")) {
 			levels[i] = "#"
 			return strings.Join(levels[:i+1], "/")
 		}
@@ -170,7 +170,7 @@ func (r *rules) forClient(user, client string) *clientRules {
 			unusableID := client == "" || strings.Contains(client, "/")
 			grantsByClient := byClient && p.access != deny
 			missingUser := byUser && user == ""
-			if missingUser || grantsByClient && unusableID {
+			if missingUser || (grantsByClient && unusableID) {
 				continue
 			}
 			c.patterns = append(c.patterns, rule{p.access, names.Replace(p.filter)})

@@ -67,7 +67,7 @@ func parseRevocations(file string, text []byte, cas []*x509.Certificate) (all re
 		if err != nil {
 			return nil, expiry, fmt.Errorf("%s: %w", file, err)
 		}
-		if expiry.IsZero() || !next.IsZero() && next.Before(expiry) {
+		if expiry.IsZero() || (!next.IsZero() && next.Before(expiry)) {
 			expiry = next
 		}
 	}

@@ -83,7 +83,7 @@ func TestRevocationFiles(t *testing.T) {
 		{a.File, a.File, "no PEM revocation list"},
 	} {
 		_, err := certs.Server{CertFile: cert, KeyFile: key, CAFile: c.ca, CRLFile: c.list}.Open().Certificate()
-		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
+		if (err == nil) != (c.want == "") || (err != nil && !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%s: got %v, want %q", c.list, err, c.want)
 		}
 	}

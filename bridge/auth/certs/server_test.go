@@ -29,7 +29,7 @@ func TestReloaderUsesNewFiles(t *testing.T) {
 			if err != nil || c.Certificates[0].Leaf.SerialNumber.Cmp(want.SerialNumber) != 0 {
 				t.Errorf("%s: wrong certificate, %v", name, err)
 			}
-			if _, err := k.Certificate(); (err == nil) != (wantErr == "") || err != nil && !strings.Contains(err.Error(), wantErr) {
+			if _, err := k.Certificate(); (err == nil) != (wantErr == "") || (err != nil && !strings.Contains(err.Error(), wantErr)) {
 				t.Errorf("%s: error %v, want %q", name, err, wantErr)
 			}
 		}

@@ -57,7 +57,7 @@ func TestAuthenticator(t *testing.T) {
 		{"second operator", first, operatorName, anna.private, "not one of this gateway's (" + ben.Public().ID() + ")"},
 	} {
 		by, err := test.auth.Admit(connect(t, test.client, test.key))
-		if test.want == "" && err != nil || test.want != "" && (err == nil || !strings.Contains(err.Error(), test.want)) {
+		if (test.want == "" && err != nil) || (test.want != "" && (err == nil || !strings.Contains(err.Error(), test.want))) {
 			t.Errorf("%s: got %q, %v, want an error with %q", test.what, by.Label(), err, test.want)
 		}
 	}

@@ -81,7 +81,7 @@ func TestSign(t *testing.T) {
 		"only the key ID":     {"c", "m", a.Public().ID() + ".", ""},
 	} {
 		by, err := all.Verify(test.context, []byte(test.message), test.signature)
-		if by.Name != test.want || (err != nil) != (test.want == "") || err != nil && !errors.Is(err, ErrSignature) {
+		if by.Name != test.want || (err != nil) != (test.want == "") || (err != nil && !errors.Is(err, ErrSignature)) {
 			t.Errorf("%s: got %q, %v, want %q", name, by.Name, err, test.want)
 		}
 	}

@@ -130,13 +130,13 @@ func (q *attemptQueue) next() *attempt {
 	least := [2]int{}
 	for i, c := range q.queued {
 		n := [2]int{q.failures[c.from], q.failures[origin{address: c.from.address}]}
-		fewerFailures := n[0] < least[0] || n[0] == least[0] && n[1] < least[1]
+		fewerFailures := n[0] < least[0] || (n[0] == least[0] && n[1] < least[1])
 		if best < 0 || fewerFailures {
 			best = i
 			least = n
 		}
 	}
-	if best < 0 || least[1] > 0 && q.running > 0 {
+	if best < 0 || (least[1] > 0 && q.running > 0) {
 		return nil
 	}
 	c := q.queued[best]

@@ -169,7 +169,7 @@ func (s *Store) nextRow(name string, row []byte) string {
 	line := s.fileHashes()[name]
 	last := s.lastImport()
 	hasChanged := last != nil && line != last[name]
-	mayWrite := len(row) == 0 || hasChanged && isImported(row)
+	mayWrite := len(row) == 0 || (hasChanged && isImported(row))
 	if line == "" || !mayWrite {
 		return ""
 	}

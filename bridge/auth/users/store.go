@@ -315,7 +315,7 @@ func (s *Store) entry(name string, row []byte) userlist.Entry {
 	}
 	e.Removed = e.Hash == userlist.Removed
 	if line := s.fileHashes()[name]; s.file != nil && line != "" {
-		e.FollowsFile = isImported(row) || len(row) == 0 && s.carried[name] == ""
+		e.FollowsFile = isImported(row) || (len(row) == 0 && s.carried[name] == "")
 		e.InFile = line != userlist.Removed
 	}
 	return e

@@ -128,7 +128,7 @@ func TestBadLines(t *testing.T) {
 			t.Errorf("%.200q: got users %v, want only eve", text, f.Names())
 		}
 		err = f.Problem()
-		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+		if (err == nil) != (want == "") || (err != nil && !strings.Contains(err.Error(), want)) {
 			t.Errorf("%.200q: got %v, want %s", text, err, want)
 		}
 		if err != nil && strings.Contains(err.Error(), "plain:") {

@@ -148,7 +148,7 @@ func (f *finder) committed(ctx context.Context, start, end int64) (offset int64,
 
 // isUnsupported reports whether the cluster rejected a request permanently.
 func isUnsupported(err error) bool {
-	return kafka.Code(err) != "" && !kerr.IsRetriable(err) || errors.Is(err, kafka.ErrTooOld)
+	return (kafka.Code(err) != "" && !kerr.IsRetriable(err)) || errors.Is(err, kafka.ErrTooOld)
 }
 
 // hasRecord reports whether the record just before offset next has the checksum sum. A sum of 0 always

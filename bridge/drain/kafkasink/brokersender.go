@@ -176,7 +176,7 @@ func (s *brokerSender) dequeue() (batches []*producerBatch, size int) {
 			fits = starved || bytes <= available
 			// Smaller batches may overtake a backlog, but only while the backlog's sender has other batches
 			// in flight, so that it does not starve.
-			full = full || !fits && p.sender.inFlight == 0
+			full = full || (!fits && p.sender.inFlight == 0)
 		}
 		if full || seen[to] || !fits {
 			remaining = append(remaining, p)

@@ -44,7 +44,7 @@ func (test checkCase) run(t *testing.T, c *testUpstream) {
 			case *kmsg.CreateTopicsRequest:
 				return !req.ValidateOnly
 			case *kmsg.MetadataRequest:
-				return req.AllowAutoTopicCreation || req.Version < 4 && len(req.Topics) > 0
+				return req.AllowAutoTopicCreation || (req.Version < 4 && len(req.Topics) > 0)
 			}
 			return true
 		}})

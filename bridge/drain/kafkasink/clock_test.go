@@ -98,7 +98,7 @@ func TestWrongClock(t *testing.T) {
 			c.expectAll(log)
 			c.expectTimes(log)
 			g.expectDeadLetters()
-			if n := rejections.Load(); n > 20 || n > 2 && !tt.isTerse {
+			if n := rejections.Load(); n > 20 || (n > 2 && !tt.isTerse) {
 				t.Errorf("got %d rejections, want a few", n)
 			}
 		})

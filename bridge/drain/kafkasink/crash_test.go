@@ -52,7 +52,7 @@ func TestCrashAtEveryStep(t *testing.T) {
 	for _, mode := range modes {
 		for name, opts := range releases {
 			for _, keepUnsynced := range []bool{false, true} {
-				if !testsize.IsThorough() && (keepUnsynced == (name == "latest") || mode != ModeSequence && keepUnsynced) {
+				if !testsize.IsThorough() && (keepUnsynced == (name == "latest") || (mode != ModeSequence && keepUnsynced)) {
 					continue // three of the eight combinations are enough
 				}
 				run(t, fmt.Sprintf("%s, %s, unsynced writes kept %v", mode, name, keepUnsynced), func(t *testing.T) {

@@ -118,7 +118,7 @@ func (s *Sink) connectError(err error) error {
 func (s *Sink) connectHint(err error) string {
 	is := func(e error) bool { return errors.Is(err, e) }
 	user, _ := s.cfg.Client.Principal()
-	rejected := is(kerr.SaslAuthenticationFailed) || is(kafka.ErrAuth) && is(io.ErrUnexpectedEOF)
+	rejected := is(kerr.SaslAuthenticationFailed) || (is(kafka.ErrAuth) && is(io.ErrUnexpectedEOF))
 	switch c := &s.cfg.Client; {
 	case rejected && c.SASL != nil && c.SASL.Mechanism == kafka.OAuthBearer:
 		return "the upstream rejects the token: renew token_file, or correct scope and extensions in [uplink.kafka.sasl]"

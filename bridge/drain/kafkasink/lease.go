@@ -124,7 +124,7 @@ func (s *Sink) canSendWithoutLease(err error) bool {
 	} else if o.unavailable.IsZero() {
 		o.unavailable = time.Now()
 	}
-	rejected := kindOf(err) == drain.Denied || isFinal(err) && !unavailable
+	rejected := kindOf(err) == drain.Denied || (isFinal(err) && !unavailable)
 	staysUnavailable := unavailable && time.Since(o.unavailable) > coordinatorTimeout
 	if !rejected && !staysUnavailable {
 		return false
@@ -283,4 +283,4 @@ func (s *sender) halt() {
 }
 
 // isHalted reports whether the sender must not send any more batches. The caller must hold brokerSender.mu.
-func (s *sender) isHalted() bool { return s.halted || s.lease != nil && !s.lease.IsValid() }
+func (s *sender) isHalted() bool { return s.halted || (s.lease != nil && !s.lease.IsValid()) }

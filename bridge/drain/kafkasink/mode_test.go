@@ -114,7 +114,7 @@ func TestOldBrokers(t *testing.T) {
 			if u.Mode != tt.want.String() || u.ModeReason == "" || !strings.Contains(u.ModeReason, u.TooOld) {
 				t.Errorf("got mode %q, reason %q; want %s, and a reason with %q", u.Mode, u.ModeReason, tt.want, u.TooOld)
 			}
-			if !strings.Contains(u.TooOld, tt.lacks) || tt.lacks == "" && u.TooOld != "" {
+			if !strings.Contains(u.TooOld, tt.lacks) || (tt.lacks == "" && u.TooOld != "") {
 				t.Errorf("got too old: %q, want %q", u.TooOld, tt.lacks)
 			}
 			c.expectAll(log)

@@ -90,7 +90,7 @@ func rowsFor(rows []row, key kmsg.Key, code string) []row {
 	for _, want := range [][2]bool{{true, true}, {true, false}, {false, true}, {false, false}} {
 		found := slices.DeleteFunc(slices.Clone(rows), func(r row) bool {
 			return slices.Contains(r.to, key) != want[0] || slices.Contains(r.codes, code) != want[1] ||
-				!want[0] && len(r.to) > 0 || !want[1] && len(r.codes) > 0
+				(!want[0] && len(r.to) > 0) || (!want[1] && len(r.codes) > 0)
 		})
 		if len(found) > 0 {
 			return found
@@ -235,7 +235,7 @@ func (r *row) faults(t *testing.T, key kmsg.Key, e *kerr.Error, log *sinktest.Lo
 	if key == kmsg.InitProducerID {
 		all = append(all, kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.UnknownProducerID})
 	}
-	if key != kmsg.Produce || r.special == "" && !r.deadLetters() {
+	if key != kmsg.Produce || (r.special == "" && !r.deadLetters()) {
 		return all
 	}
 	all[0].When = func(req kmsg.Request) bool {
@@ -267,7 +267,7 @@ func (r *row) checkStopped(t *testing.T, g *gateway, e *kerr.Error, fault *kfake
 	}
 	if !await.Until(func() bool {
 		last = g.Drainer.Status().Partitions[0]
-		return fault.Hits() > 0 && (immediate && last.State == status.DrainStopped || later && last.State == status.DrainRetrying) &&
+		return fault.Hits() > 0 && ((immediate && last.State == status.DrainStopped) || (later && last.State == status.DrainRetrying)) &&
 			!slices.ContainsFunc(want, func(text string) bool { return !strings.Contains(last.Reason, text) })
 	}) {
 		t.Errorf("status: got %s: %s\nwant: %s", last.State, last.Reason, r.status)

@@ -63,7 +63,7 @@ const longOutage = 90 * 24 * time.Hour
 // always or after an outage of less than 90 days.
 func EndangersTimestamps(t status.TimestampPolicy) bool {
 	short := t.MaxAge > 0 && t.MaxAge < longOutage
-	return short || t.Replaced && t.Setting != ""
+	return short || (t.Replaced && t.Setting != "")
 }
 
 // ExplainTimes describes how a topic treats old records and how to make it preserve their timestamps. t must

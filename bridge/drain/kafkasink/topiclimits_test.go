@@ -100,7 +100,7 @@ func TestChangedTopicConfigIsRead(t *testing.T) {
 			}
 			since := time.Now()
 			await.True(t, func() bool { return g.sink.topics.traits("t", 9).MaxBytes == 20000 }, "the new size limit")
-			if took := time.Since(since); took > 30*time.Second || rejected && took > time.Second {
+			if took := time.Since(since); took > 30*time.Second || (rejected && took > time.Second) {
 				t.Errorf("the config was read after %v", took)
 			}
 		})

@@ -95,7 +95,7 @@ func (s *Sink) topic(ctx context.Context, name, stream string, opening drain.Ope
 	}
 	// A cursor written by another gateway may be newer than this gateway's metadata, which would make its
 	// topic look deleted.
-	if mayBeOld := stale || opening.First; !known || wasUp && mayBeOld {
+	if mayBeOld := stale || opening.First; !known || (wasUp && mayBeOld) {
 		if cluster, err = s.uplink.Refresh(ctx); err != nil {
 			return nil, kafka.Topic{}, err
 		}

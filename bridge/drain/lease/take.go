@@ -121,7 +121,7 @@ func (l *Leases) acquire(ctx context.Context, r Register, previous string, past 
 		}
 		inherited, isOwn := past.abandoned.reclaim(e, began)
 		predatesStart := e.Holder == previous && past.abandoned == nil
-		isFree := e.Holder == "" || predatesStart && began.Sub(l.started) >= restartTime
+		isFree := e.Holder == "" || (predatesStart && began.Sub(l.started) >= restartTime)
 		if isOwn || isFree || began.Sub(past.since) >= TakeoverTime {
 			settleTime := SettleTime
 			switch {

@@ -284,7 +284,7 @@ func (b *Bridge) restorable(withUnchanged bool) iter.Seq[*record.Message] {
 		for m := range b.cfg.Retained {
 			isInbound := slices.ContainsFunc(inbound, func(r topicmap.Rule) bool { return packet.Match(r.LocalFilter(), m.Topic) })
 			unread, dropped := b.locate(m)
-			isNeeded := dropped || withUnchanged && !isInbound
+			isNeeded := dropped || (withUnchanged && !isInbound)
 			if isNeeded && !unread && !yield(m) {
 				return
 			}

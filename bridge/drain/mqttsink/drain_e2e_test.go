@@ -157,7 +157,7 @@ func TestMosquittoRejects(t *testing.T) {
 			}
 			for log, want := range map[*sinktest.Log][]string{a: a.Values(31, 34, 35, 37), b: b.Values()} {
 				got := l.await("plant/"+log.ID.Stream, want[len(want)-1])
-				if once := withoutRepeats(got); !slices.Equal(once, want) || queue > 0 && (len(got) != len(want) || up.LastError != "") {
+				if once := withoutRepeats(got); !slices.Equal(once, want) || (queue > 0 && (len(got) != len(want) || up.LastError != "")) {
 					t.Errorf("%s: %d records were repeated; last error: %s; records without repeats (-want +got):\n%s", log.ID, len(got)-len(once), up.LastError, cmp.Diff(want, once))
 				}
 			}

@@ -87,7 +87,7 @@ func (s *Sink) Post(ctx context.Context, stream, key string, value []byte) error
 	rejected, isRejection := errors.AsType[*rejection](err)
 	isTemporary := isRejection && reasonCodes[rejected.Reason].class == temporary
 	mayBeUnrelated := c == p.shared || c == p.proven // a record or the link may have closed the connection
-	if isTemporary || mayBeUnrelated && !isRejection {
+	if isTemporary || (mayBeUnrelated && !isRejection) {
 		return err
 	}
 	// With MQTT 3.1.1, a broker rejects a message by closing the connection.

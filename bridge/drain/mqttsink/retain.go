@@ -78,7 +78,7 @@ func (r *retainSupport) shouldTryWithout(f *inflightMsg) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	wasTried, denied := r.denied[f.topic]
-	hasFailed := f.mode == delayed || denied && !wasTried
+	hasFailed := f.mode == delayed || (denied && !wasTried)
 	return hasFailed && !r.accepted
 }
 
@@ -93,7 +93,7 @@ func (p *publisher) shouldRetain(r *queuedRecord, f *inflightMsg) bool {
 	if s.bridge == nil && f.topic != s.replaceSpaces(s.cfg.Prefix+local) { // several topics may share a key
 		return false
 	}
-	mayBeOld := p.mayBeOvertaken || p.reader != nil && p.brokerMayBeNewer(r, local, f.topic)
+	mayBeOld := p.mayBeOvertaken || (p.reader != nil && p.brokerMayBeNewer(r, local, f.topic))
 	if mayBeOld && !s.cfg.Current(local, r.Value) {
 		return false
 	}

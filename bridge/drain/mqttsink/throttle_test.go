@@ -81,7 +81,7 @@ func TestThrottlingBroker(t *testing.T) {
 				continue // MQTT 3.1.1 has no reason codes
 			}
 			t.Run(name+", "+response, func(t *testing.T) {
-				skipUnless(t, name == "low limit" || name == "satellite" && response == "PUBACK 0x97")
+				skipUnless(t, name == "low limit" || (name == "satellite" && response == "PUBACK 0x97"))
 				synctest.Test(t, func(t *testing.T) {
 					const seconds = 150
 					s := newSimulation(t, c.link, c.announced)

@@ -44,8 +44,8 @@ func isText(s string) bool {
 		return false
 	}
 	return !strings.ContainsFunc(s, func(r rune) bool {
-		control := r < ' ' || 0x7f <= r && r <= 0x9f
-		nonCharacter := 0xfdd0 <= r && r <= 0xfdef || r&0xfffe == 0xfffe
+		control := r < ' ' || (0x7f <= r && r <= 0x9f)
+		nonCharacter := (0xfdd0 <= r && r <= 0xfdef) || r&0xfffe == 0xfffe
 		return control || nonCharacter
 	})
 }

@@ -68,7 +68,7 @@ func TestWindowAsBottleneck(t *testing.T) {
 				s.start()
 				time.Sleep(4 * time.Second)
 				rate, most := s.rateOver(6*time.Second), 20/c.link.rtt.Seconds()
-				if rate > most*1.01 || c.want != "" && rate < 0.9*most {
+				if rate > most*1.01 || (c.want != "" && rate < 0.9*most) {
 					t.Errorf("%.0f messages/s, want nearly %.0f: 20 per round trip", rate, most)
 				}
 				if got := s.uplink().Bottleneck; !strings.Contains(got, c.want) || (got == "") != (c.want == "") {

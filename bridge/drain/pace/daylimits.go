@@ -169,7 +169,7 @@ func (l *Limiter) save(closing bool) {
 		h.saving = nil
 	}
 	m := h.state
-	durable := l.cfg.DailyBytes > 0 && (m.Used-h.durableUsed)*durableDivisor >= l.cfg.DailyBytes || h.unsetSaveDue(&l.cfg)
+	durable := (l.cfg.DailyBytes > 0 && (m.Used-h.durableUsed)*durableDivisor >= l.cfg.DailyBytes) || h.unsetSaveDue(&l.cfg)
 	if l.cfg.Save == nil || m == h.saved {
 		l.mu.Unlock()
 		return

@@ -128,7 +128,7 @@ func (i *inflight) limit() int64 {
 // heldBack reports whether a class has to wait for responses before it may send more.
 func (l *Limiter) heldBack(c *class) bool {
 	f := &l.inflight
-	limited := l.cfg.LiveFirst && c.Backfill || c.Lane == ReplayLane
+	limited := (l.cfg.LiveFirst && c.Backfill) || c.Lane == ReplayLane
 	if !limited || f.backfill <= 0 {
 		return false
 	}

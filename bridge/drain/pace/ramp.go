@@ -92,7 +92,7 @@ func (r *ramp) untilStep(now time.Time) time.Duration {
 func (l *Limiter) rate() int64 {
 	limit := l.cfg.BytesPerSecond
 	ramp := l.ramp.rate
-	if limit == 0 || ramp > 0 && ramp < limit {
+	if limit == 0 || (ramp > 0 && ramp < limit) {
 		return ramp
 	}
 	return limit

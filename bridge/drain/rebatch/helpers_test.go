@@ -145,7 +145,7 @@ func checkOutBatch(t testing.TB, run []byte, p *OutBatch, o *Options) {
 	if err != nil || h != p.Header || h.Size() != len(p.Bytes) {
 		t.Fatalf("an outgoing batch of %d bytes has the header %+v, but Next returned %+v; %v", len(p.Bytes), h, p.Header, err)
 	}
-	if used := usedBytes(run, h.NextOffset()); p.Used != used || !p.Copied && (&p.Bytes[0] != &run[0] || len(p.Bytes) != used) {
+	if used := usedBytes(run, h.NextOffset()); p.Used != used || (!p.Copied && (&p.Bytes[0] != &run[0] || len(p.Bytes) != used)) {
 		t.Fatalf("an outgoing batch of %d bytes up to offset %d: got Used %d of %d, want %d; copied: %v", len(p.Bytes), h.NextOffset(), p.Used, len(run), used, p.Copied)
 	}
 	if p.Copied && h.Count > 1 && len(p.Bytes) > max(maxBuiltBytes, p.Used) {

@@ -278,7 +278,7 @@ func (w *worker) headers(o *Options) []batch.RecordHeader {
 
 // addsTime reports whether a record with this timestamp gets message.HeaderTime.
 func (o *Options) addsTime(ts int64) bool {
-	return o.OriginalTime || !o.Times.keeps(ts) && !o.omitsHeaders
+	return o.OriginalTime || (!o.Times.keeps(ts) && !o.omitsHeaders)
 }
 
 // finish compresses the batch. If the result is too large, it drops the second half of the records and tries

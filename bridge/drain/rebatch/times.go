@@ -33,7 +33,7 @@ func (t *Times) Sent(ts int64) int64 {
 	return t.Now
 }
 
-func (t *Times) keeps(ts int64) bool { return t.Now == 0 || t.Oldest <= ts && ts <= t.Newest }
+func (t *Times) keeps(ts int64) bool { return t.Now == 0 || (t.Oldest <= ts && ts <= t.Newest) }
 
 func (t *Times) isDelayed(ts int64) bool {
 	limit := DelayedAfter.Milliseconds()

@@ -55,7 +55,7 @@ func TestWireBytes(t *testing.T) {
 		}
 		verbatim, merged := bytesSent(t, outBatches(t, nil, run, Options{})), bytesSent(t, outBatches(t, nil, run, merging))
 		table += fmt.Sprintf("\n%-18d %10.3f %7.3f", size, float64(verbatim)/float64(payload), float64(merged)/float64(payload))
-		if gain := float64(verbatim) / float64(merged); size <= 10 && gain < 1.5 || gain < 0.95 {
+		if gain := float64(verbatim) / float64(merged); (size <= 10 && gain < 1.5) || gain < 0.95 {
 			t.Errorf("%d records in a batch: %d bytes merged, want fewer than the %d bytes of the stored batches", size, merged, verbatim)
 		}
 	}

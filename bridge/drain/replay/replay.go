@@ -282,7 +282,7 @@ func (r *Replay) Progress() (p status.ReplayProgress) {
 func (r *Replay) progressOf(s *status.PartitionDrain, uplink *status.Uplink) status.ReplayProgress {
 	p := status.ReplayProgress{
 		Sent: max(0, s.Cursor-s.DeadLettered-s.Missed), Rejected: s.DeadLettered, Missing: s.Missed, Restamped: s.Restamped,
-		PossibleDuplicates: r.inDoubt.Load() || s.Resent > 0 && r.sink.atLeastOnce.Load(),
+		PossibleDuplicates: r.inDoubt.Load() || (s.Resent > 0 && r.sink.atLeastOnce.Load()),
 	}
 	if s.Lag > 0 {
 		p.WaitReason = waitReason(s, uplink)

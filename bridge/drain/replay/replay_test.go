@@ -229,7 +229,7 @@ func TestReplayYieldsToLiveRecords(t *testing.T) {
 					t.Errorf("Run returned %v, want the error of its context", err)
 				}
 				p := replay.Progress()
-				if limit := limits.BytesPerSecond * 20 / 100; p.Sent == 0 || limit > 0 && p.Sent > limit {
+				if limit := limits.BytesPerSecond * 20 / 100; p.Sent == 0 || (limit > 0 && p.Sent > limit) {
 					t.Errorf("%d records were sent, want some, within the rate limit", p.Sent)
 				}
 				r.log.Fill(t, 1, 1)

@@ -147,7 +147,7 @@ func TestViewNumbersRecordsOfRange(t *testing.T) {
 	start, hole := int64(4321), drain.Range{From: 7000, To: 7500}
 	log.lose(start, hole)
 	for i, offset := range offsets {
-		if offset < start || hole.From <= offset && offset < hole.To {
+		if offset < start || (hole.From <= offset && offset < hole.To) {
 			want[i] = "gone"
 		}
 	}

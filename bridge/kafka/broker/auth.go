@@ -189,7 +189,7 @@ func (s *Server) identify(c *client) error {
 			return nil
 		}
 	}
-	if s.cfg.Listener.Anonymous || s.cfg.Auth == nil && admission.IsLoopback(s.ln.Addr().String()) {
+	if s.cfg.Listener.Anonymous || (s.cfg.Auth == nil && admission.IsLoopback(s.ln.Addr().String())) {
 		s.setUser(c, "", false)
 	}
 	return nil

@@ -128,7 +128,7 @@ func (s *Server) authenticateOrIntroduce(ctx context.Context, c *client, req *km
 	}
 	first := c.forwardedFor == nil
 	c.forwardedFor = new(group.Client) // if decoding fails, requests that were already read get no permissions
-	if msgpack.Unmarshal(req.SASLAuthBytes, c.forwardedFor) != nil || first && !s.countPeer(ctx, c, c.forwardedFor.Principal) {
+	if msgpack.Unmarshal(req.SASLAuthBytes, c.forwardedFor) != nil || (first && !s.countPeer(ctx, c, c.forwardedFor.Principal)) {
 		c.Close()
 	}
 	respond(req.ResponseKind())

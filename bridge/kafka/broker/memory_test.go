@@ -15,7 +15,7 @@ func TestRecordMemoryIsShared(t *testing.T) {
 	taken := map[*quota.Lease][]byte{}
 	for range maxConns {
 		b, lease := m.acquire(context.Background(), quota.Principal{}, maxResponseBytes, nil)
-		if len(b) != 0 || cap(b) < minResponseBytes || len(taken) == 0 && cap(b) != maxResponseBytes {
+		if len(b) != 0 || cap(b) < minResponseBytes || (len(taken) == 0 && cap(b) != maxResponseBytes) {
 			t.Fatalf("client %d got %d bytes", len(taken), cap(b))
 		}
 		taken[lease] = b

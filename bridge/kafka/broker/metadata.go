@@ -36,7 +36,7 @@ func (s *Server) metadata(_ context.Context, c *client, req *kmsg.MetadataReques
 // requestedTopics returns the topic names in req. A null list, or an empty list in version 0, selects every
 // stream that the client may read.
 func (s *Server) requestedTopics(c *client, req *kmsg.MetadataRequest, image *metadata.Image) (names []string) {
-	if req.Topics == nil || req.Version == 0 && len(req.Topics) == 0 {
+	if req.Topics == nil || (req.Version == 0 && len(req.Topics) == 0) {
 		return s.visibleStreams(c, image)
 	}
 	for _, t := range req.Topics {
@@ -88,7 +88,7 @@ func (s *Server) view(c *client, image *metadata.Image) *view {
 		}
 	}
 	connected, _ := parseAddress(c.NetConn().LocalAddr().String())
-	if _, ok := v.addresses[v.self]; !ok || s.cfg.Listener.Advertise == "" && connected.host != s.cfg.VIP.String() {
+	if _, ok := v.addresses[v.self]; !ok || (s.cfg.Listener.Advertise == "" && connected.host != s.cfg.VIP.String()) {
 		v.addresses[v.self] = connected
 	}
 	return v
@@ -150,7 +150,7 @@ func (l Listener) AdvertisedAddress(site string) string {
 	if err != nil {
 		return ""
 	}
-	if ip, err := netip.ParseAddr(host); host == "" || err == nil && ip.IsUnspecified() {
+	if ip, err := netip.ParseAddr(host); host == "" || (err == nil && ip.IsUnspecified()) {
 		host, _, _ = net.SplitHostPort(site)
 	}
 	if l.Advertise != "" {

@@ -250,7 +250,7 @@ func TestProduceResponses(t *testing.T) {
 		}
 		resp := g.request(t, req).(*kmsg.ProduceResponse)
 		p := resp.Topics[0].Partitions[0]
-		if err := kerr.ErrorForCode(p.ErrorCode); c.want == nil && (err != nil || p.BaseOffset != 7) || c.want != nil && (err != c.want || p.BaseOffset != -1) {
+		if err := kerr.ErrorForCode(p.ErrorCode); (c.want == nil && (err != nil || p.BaseOffset != 7)) || (c.want != nil && (err != c.want || p.BaseOffset != -1)) {
 			t.Errorf("%s: offset %d, error %v, want %v", c.name, p.BaseOffset, err, c.want)
 		}
 		if hasText := p.ErrorMessage != nil; c.version >= 8 && c.want != nil && c.leader != errNoResponse && !hasText {

@@ -165,7 +165,7 @@ func (c *batchCheck) checkNames(stream string, r *batch.Record) error {
 // permission for one topic would let a client fill any stream, including one with a higher priority or a
 // different destination.
 func (c *batchCheck) checkStream(stream string, topic []byte) error {
-	if c.permissions == nil || stream == c.routed.stream && string(topic) == c.routed.topic {
+	if c.permissions == nil || (stream == c.routed.stream && string(topic) == c.routed.topic) {
 		return nil
 	}
 	name := string(topic)
@@ -181,7 +181,7 @@ func (c *batchCheck) checkStream(stream string, topic []byte) error {
 // checkTopic returns an error unless the client may publish to topic. An empty topic is treated as the
 // stream's name.
 func (c *batchCheck) checkTopic(stream string, topic []byte) error {
-	if c.permissions == nil || len(topic) > 0 && string(topic) == c.allowed {
+	if c.permissions == nil || (len(topic) > 0 && string(topic) == c.allowed) {
 		return nil
 	}
 	name := cmp.Or(string(topic), stream)

@@ -29,7 +29,7 @@ type scramExchange struct {
 // first handles the client's first message and returns the response. lookupKeys looks up a user's keys.
 func (s *scramExchange) first(message []byte, lookupKeys func(user string) auth.SCRAMKeys) ([]byte, error) {
 	parts := strings.SplitN(string(message), ",", 3) // channel binding, authorization identity, the rest
-	if len(parts) < 3 || parts[0] != "n" && parts[0] != "y" {
+	if len(parts) < 3 || (parts[0] != "n" && parts[0] != "y") {
 		return nil, errSCRAM
 	}
 	bare := parts[2]

@@ -37,7 +37,7 @@ func (c *Coordinator) evictGroups(ctx context.Context, epoch int32, writer quota
 	var deletions []table.Change
 	claims = claims[:0]
 	for _, g := range all {
-		if g.principal != largest || g.active && largest == writer {
+		if g.principal != largest || (g.active && largest == writer) {
 			continue
 		}
 		rank := -int64(g.age)

@@ -183,7 +183,7 @@ func (g *group) selectProtocol() (best string) {
 		}
 	}
 	for name, n := range votes {
-		if n > votes[best] || n == votes[best] && name < best {
+		if n > votes[best] || (n == votes[best] && name < best) {
 			best = name
 		}
 	}
@@ -300,7 +300,7 @@ func (g *group) nextChange(now time.Time) time.Time {
 	if g.state == preparingRebalance && now.Before(g.earliest) {
 		sooner(g.earliest)
 	}
-	if g.state == preparingRebalance || g.state == completingRebalance && !g.isSaving() {
+	if g.state == preparingRebalance || (g.state == completingRebalance && !g.isSaving()) {
 		sooner(g.since.Add(g.rebalanceTimeout()))
 	}
 	return next

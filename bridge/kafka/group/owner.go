@@ -83,7 +83,7 @@ func (c *Coordinator) isClaimable(name string, o owner) bool {
 // claim returns who owns a group after the given client has joined or committed to it.
 func (c *Coordinator) claim(from Client, name string) owner {
 	o := c.ownerOf(name)
-	if from.Principal.User != "" && from.Principal.User == o.Principal.User || !c.isClaimable(name, o) {
+	if (from.Principal.User != "" && from.Principal.User == o.Principal.User) || !c.isClaimable(name, o) {
 		return o
 	}
 	if plain := groupName(name); plain != name && o == (owner{}) {

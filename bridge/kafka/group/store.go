@@ -202,7 +202,7 @@ func (c *Coordinator) merge(age uint64, writes []*write) (changes []table.Change
 	stays := map[string]bool{} // by group, whether a row other than the owner is being written
 	for key, value := range last {
 		name := groupForKey(key)
-		stays[name] = stays[name] || len(value) > 0 && key != ownerPrefix+name
+		stays[name] = stays[name] || (len(value) > 0 && key != ownerPrefix+name)
 	}
 	for name, written := range stays {
 		if !written && !c.hasOtherRow(name, last) {

@@ -451,7 +451,7 @@ func TestCallsAfterRun(t *testing.T) {
 		}
 		p.Produce(to, []*replica.Append{o.batch("s", 0, metadata.AcksAll, 1)})
 		for i, a := range o.next(101) {
-			if !errors.Is(a.Err, replica.ErrUnreachable) || i == 100 && !errors.Is(a.Err, errStopped) {
+			if !errors.Is(a.Err, replica.ErrUnreachable) || (i == 100 && !errors.Is(a.Err, errStopped)) {
 				t.Errorf("batch %d: got error %v, want ErrUnreachable", i, a.Err)
 			}
 		}

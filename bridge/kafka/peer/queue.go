@@ -15,7 +15,7 @@ type queue struct {
 
 // add appends a to its partition's FIFO. It returns false if the queue is full.
 func (q *queue) add(a *replica.Append) bool {
-	if q.count >= MaxQueue || q.count > 0 && q.bytes+len(a.Batch) > MaxQueueBytes {
+	if q.count >= MaxQueue || (q.count > 0 && q.bytes+len(a.Batch) > MaxQueueBytes) {
 		return false
 	}
 	if q.byPartition == nil {

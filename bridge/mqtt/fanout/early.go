@@ -382,7 +382,7 @@ func (t *tail) offer(m *record.Message, n uint64, to func(*partitionReader) bool
 // dropDelivered cancels the offers of a QoS 0 record to readers that already received the message early.
 func (t *tail) dropDelivered(sum uint64, wasOffered bool) {
 	for i := range t.offers {
-		if o := &t.offers[i]; wasOffered && o.early || o.skips(sum) {
+		if o := &t.offers[i]; (wasOffered && o.early) || o.skips(sum) {
 			o.partitionReader = nil
 		}
 	}

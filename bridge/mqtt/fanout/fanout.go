@@ -93,7 +93,7 @@ type Delivery struct {
 // add adds a matching subscription to the delivery.
 func (d *Delivery) add(sub *subscription, m *record.Message) {
 	d.QoS = max(d.QoS, min(m.QoS, sub.Options.QoS()))
-	d.Retain = d.Retain || m.Retain && sub.Options.RetainAsPublished()
+	d.Retain = d.Retain || (m.Retain && sub.Options.RetainAsPublished())
 	d.Exact = d.Exact || sub.topicFilter() == m.Topic
 	if sub.ID != 0 {
 		d.IDs = append(d.IDs, sub.ID)

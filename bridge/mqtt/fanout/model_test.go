@@ -123,7 +123,7 @@ func (s *modelSession) Deliver(msg *record.Message, delivery Delivery) bool {
 	}
 	s.got[n]++
 	s.gotSinceReconnect[n]++
-	if s.gotSinceReconnect[n] > 1 || p.qos > 0 && s.got[n] > 1 {
+	if s.gotSinceReconnect[n] > 1 || (p.qos > 0 && s.got[n] > 1) {
 		s.m.t.Errorf("%+v was delivered %d times, %d since the client reconnected", *p, s.got[n], s.gotSinceReconnect[n])
 	}
 	if p.retain {
@@ -233,7 +233,7 @@ func (m *model) lose(partition int) {
 			l.start, l.batches, first = max(l.start, h.NextOffset()), l.batches[i+1:], 0
 		}
 		for _, p := range m.all {
-			p.gone = p.gone || p.partition == partition && p.offset >= first && p.offset < h.NextOffset()
+			p.gone = p.gone || (p.partition == partition && p.offset >= first && p.offset < h.NextOffset())
 		}
 	})
 }

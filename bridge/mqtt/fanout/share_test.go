@@ -275,7 +275,7 @@ func (m *shareModel) finish() {
 		}
 	}
 	for n := range m.sent {
-		if got := m.acked[strconv.Itoa(n+1)]; got == 0 || got > 1 && !m.mayCrash {
+		if got := m.acked[strconv.Itoa(n+1)]; got == 0 || (got > 1 && !m.mayCrash) {
 			m.t.Errorf("record %d of %d was acknowledged %d times, want 1", n+1, m.sent, got)
 		}
 	}

@@ -125,7 +125,7 @@ func (f *Fanout) runShares() {
 			continue
 		}
 		hasMembers, saved := f.updateShares()
-		used = hasMembers || !saved && stop != nil
+		used = hasMembers || (!saved && stop != nil)
 	}
 }
 
@@ -175,7 +175,7 @@ func (f *Fanout) releasePreviousProcess() bool {
 	for name, value := range f.ownEntries() {
 		e := &shareEntry{}
 		old := Share{f: f, name: name}
-		if msgpack.Unmarshal(value, e) != nil || len(e.Clients) == 0 && !e.serves() {
+		if msgpack.Unmarshal(value, e) != nil || (len(e.Clients) == 0 && !e.serves()) {
 			continue
 		}
 		e.stopServing()
@@ -281,7 +281,7 @@ func (s *Share) others() map[string]*shareEntry {
 	for key, value := range s.f.c.Site.Range(s.name + "\x00") {
 		gateway := strings.TrimPrefix(key, s.name+"\x00")
 		e := &shareEntry{}
-		if gateway == self && s.saved != nil || msgpack.Unmarshal(value, e) != nil {
+		if (gateway == self && s.saved != nil) || msgpack.Unmarshal(value, e) != nil {
 			continue
 		}
 		if gateway == self || !slices.Contains(alive, gateway) {
@@ -521,7 +521,7 @@ func (s *Share) save(e *shareEntry, others map[string]*shareEntry) (saved bool) 
 				s.put(gateway, nil)
 			}
 		}
-		if unusedEverywhere || e.evicted && e.isUnused() {
+		if unusedEverywhere || (e.evicted && e.isUnused()) {
 			value = nil
 		}
 		if s.isDue(e, value) {

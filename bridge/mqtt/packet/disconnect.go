@@ -23,7 +23,7 @@ func (d *Disconnect) Decode(v Version, body []byte) error {
 // AppendTo appends the encoded packet to dst.
 func (d *Disconnect) AppendTo(dst []byte, v Version) []byte {
 	switch {
-	case v != V5 || d.Reason == Success && d.Properties.set == 0:
+	case v != V5 || (d.Reason == Success && d.Properties.set == 0):
 		return append(dst, byte(TypeDisconnect)<<4, 0)
 	case d.Properties.set == 0:
 		return append(dst, byte(TypeDisconnect)<<4, 1, byte(d.Reason))

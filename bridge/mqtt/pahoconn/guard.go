@@ -137,7 +137,7 @@ func (g *guard) readHeader() error {
 		return fmt.Errorf("%w: the first packet is not an MQTT 3.1.1 CONNACK", client.ErrProtocol)
 	}
 	size := min(length, MaxPacketBytes)
-	if length > packet.MaxRemainingLength || size < length && first>>4 != packets.Publish {
+	if length > packet.MaxRemainingLength || (size < length && first>>4 != packets.Publish) {
 		return fmt.Errorf("%w: packet type %d of %d bytes", client.ErrProtocol, first>>4, length)
 	}
 	if cap(g.packet) > guardKeepBytes {

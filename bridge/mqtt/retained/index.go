@@ -272,7 +272,7 @@ func (i *Index) latest(topic string) value {
 	i.mu.Lock()
 	recent := i.recent[topic]
 	i.mu.Unlock()
-	if rescued := i.rescued.get(topic); recent == nil || rescued != nil && !recent.isNewer(rescued) {
+	if rescued := i.rescued.get(topic); recent == nil || (rescued != nil && !recent.isNewer(rescued)) {
 		recent = rescued // for the same record, the recent value may hold only its location
 	}
 	covered := i.isCovered(recent) // must come before Table.Get

@@ -157,7 +157,7 @@ func (i *Index) isDue(log *segstore.Log, g *progress) bool {
 	if !known && rescued.to > 0 { // the log now starts after messages that never reached the table
 		position = rescued.from
 	}
-	if g.saved < 0 || known && position != g.saved { // another gateway was the leader, or its update arrived late
+	if g.saved < 0 || (known && position != g.saved) { // another gateway was the leader, or its update arrived late
 		g.next = position
 		g.saved = position
 		return position != log.HighWatermark()

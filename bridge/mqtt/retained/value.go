@@ -172,7 +172,7 @@ func (v value) isNewer(old value) bool {
 	a, _ := v.header()
 	b, _ := old.header()
 	if a.partition == b.partition {
-		return a.offset > b.offset || a.offset == b.offset && a.flags&flagUnstored != 0
+		return a.offset > b.offset || (a.offset == b.offset && a.flags&flagUnstored != 0)
 	}
 	if follows, ok := v.follows(b); ok {
 		return follows

@@ -122,7 +122,7 @@ func (r *Roster) excuseReplaced(now time.Duration) {
 		return
 	}
 	for _, successor := range r.entries {
-		stayed := successor.Connected && now-successor.Since >= minActive || successor.isUnexpected(now)
+		stayed := (successor.Connected && now-successor.Since >= minActive) || successor.isUnexpected(now)
 		if !stayed {
 			continue
 		}

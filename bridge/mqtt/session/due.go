@@ -159,7 +159,7 @@ func (d *Durable) handleDue(id string) {
 	delete(d.due, id)
 	e := d.find(id)
 	cl := d.clients[id]
-	if e == nil || cl != nil && cl.isActive() {
+	if e == nil || (cl != nil && cl.isActive()) {
 		d.mu.Unlock()
 		return
 	}

@@ -42,13 +42,13 @@ const (
 )
 
 func (v version) isOlder(than version) bool {
-	return v.opened < than.opened || v.opened == than.opened && v.step < than.step
+	return v.opened < than.opened || (v.opened == than.opened && v.step < than.step)
 }
 
 // isReplacedBy reports whether o, the entry in the table, is newer than e, or has the same version but comes
 // from another gateway.
 func (e *entry) isReplacedBy(o *entry) bool {
-	return e.isOlder(o.version) || e.version == o.version && e.Process != o.Process
+	return e.isOlder(o.version) || (e.version == o.version && e.Process != o.Process)
 }
 
 // isClaim reports whether another gateway is waiting for the session.

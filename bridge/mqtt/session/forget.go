@@ -51,7 +51,7 @@ func (d *Durable) endSession(id string) (cl *client, number int, err error) {
 		return nil, 0, fmt.Errorf("client %q has reconnected: switch it off or remove its user, then try again", ClientID(id))
 	}
 	old := d.find(id)
-	if old == nil || !old.Connected && !old.hasSessionOrWill() {
+	if old == nil || (!old.Connected && !old.hasSessionOrWill()) {
 		return nil, 0, nil
 	}
 	now := d.clock.now()

@@ -104,7 +104,7 @@ func (d *Durable) ClaimID(id string, o Owner, replaces string) {
 	d.ownersMu.Lock()
 	defer d.ownersMu.Unlock()
 	old, ok := d.findOwner(id)
-	if ok && !claim.mayReplace(old) || len(d.newOwners) >= maxUnwritten {
+	if (ok && !claim.mayReplace(old)) || len(d.newOwners) >= maxUnwritten {
 		return
 	}
 	if ok && old.User == o.User {

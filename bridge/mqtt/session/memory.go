@@ -105,7 +105,7 @@ func (m *Memory) Close(id string, e End) {
 	expiry := time.Duration(e.Expiry) * time.Second
 	if w := r.client.Will; w != nil && e.Will {
 		delay := min(time.Duration(w.Delay)*time.Second, expiry)
-		if e.Stopped || e.TakenOver && !r.ended {
+		if e.Stopped || (e.TakenOver && !r.ended) {
 			delay = max(delay, ReconnectGrace)
 		}
 		if delay == 0 {

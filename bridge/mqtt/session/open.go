@@ -149,7 +149,7 @@ func (d *Durable) mustPublishWill(c *Client, old *entry, state []byte) bool {
 	if cl != nil && cl.isPublishing() {
 		return false
 	}
-	takenOver := d.isConnectedElsewhere(old) || cl != nil && cl.takenOver
+	takenOver := d.isConnectedElsewhere(old) || (cl != nil && cl.takenOver)
 	endsSession := c.CleanStart || state == nil
 	if takenOver && endsSession {
 		return true
@@ -198,7 +198,7 @@ func (d *Durable) connect(c *Client, old *entry, state []byte) *client {
 	cl.conn = c
 	cl.successor = nil
 	cl.takenOver = false
-	cl.wasRemote = cl.wasRemote || old != nil && old.Process != d.process
+	cl.wasRemote = cl.wasRemote || (old != nil && old.Process != d.process)
 	delete(d.due, c.Key)
 	return cl
 }
@@ -237,7 +237,7 @@ func (d *Durable) awaitNew(ctx context.Context, cl *client, number int) {
 	err := d.await(ctx, cl, number)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if err == nil || !IsNoSpace(err) && len(d.dirty)+len(d.failed) < maxUnwritten {
+	if err == nil || (!IsNoSpace(err) && len(d.dirty)+len(d.failed) < maxUnwritten) {
 		return
 	}
 	cl.conn.Expiry = 0
@@ -294,7 +294,7 @@ func (d *Durable) checkNotMoved(ctx context.Context, cl *client, saved version) 
 		d.mu.Lock()
 		e, ok := d.stored(cl.id)
 		remoteEntry := ok && e.Connected && e.Process != d.process
-		connectedElsewhere := cl.successor != nil || remoteEntry && cl.entry.isReplacedBy(e)
+		connectedElsewhere := cl.successor != nil || (remoteEntry && cl.entry.isReplacedBy(e))
 		current := ok && !e.isOlder(saved)
 		d.mu.Unlock()
 		if connectedElsewhere {
@@ -353,7 +353,7 @@ func (d *Durable) Close(id string, end End) {
 		e.Will = nil
 	}
 	e.WillDelay = min(e.WillDelay, uint64(end.Expiry)*1000)
-	if end.Stopped || end.TakenOver && state != nil {
+	if end.Stopped || (end.TakenOver && state != nil) {
 		e.WillDelay = max(e.WillDelay, ms(ReconnectGrace))
 	}
 	if state == nil {

@@ -35,7 +35,7 @@ func (d *Durable) savePositions(ctx context.Context) {
 // could not be written. idle holds the connections of the idle clients. d.mu must be held.
 func (d *Durable) wouldHideRecords(idle map[*Client]bool) bool {
 	for id, cl := range d.clients {
-		if cl.entry.State == nil || cl.conn != nil && idle[cl.conn] {
+		if cl.entry.State == nil || (cl.conn != nil && idle[cl.conn]) {
 			continue
 		}
 		e, ok := d.stored(id)

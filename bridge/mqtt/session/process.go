@@ -79,7 +79,7 @@ func (d *Durable) announceNow(ctx context.Context) error {
 func (d *Durable) mustAnnounce() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.mustWriteProcess || d.started == 0 && len(d.dirty) > 0
+	return d.mustWriteProcess || (d.started == 0 && len(d.dirty) > 0)
 }
 
 // loadProcesses reads the entries of all processes from the table.

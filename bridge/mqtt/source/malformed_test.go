@@ -64,7 +64,7 @@ func TestMalformedPacketClosesConnection(t *testing.T) {
 				}
 				synctest.Wait()
 				st := s.Status()
-				if !st.ConnectedSince.IsZero() || !strings.Contains(st.LastError, client.ErrProtocol.Error()) && !strings.Contains(st.LastError, "EOF") {
+				if !st.ConnectedSince.IsZero() || (!strings.Contains(st.LastError, client.ErrProtocol.Error()) && !strings.Contains(st.LastError, "EOF")) {
 					t.Errorf("status: got %+v, want no connection and an error", st)
 				}
 				p = b.serve(true)

@@ -104,7 +104,7 @@ func (n *native) receivePublish(h packet.Header, body []byte) error {
 	}
 	// A message that can be identified must be acknowledged, or the broker would redeliver it on every
 	// connection.
-	identified := invalid == nil || m.QoS <= 2 && m.DecodePartial(n.version, body)
+	identified := invalid == nil || (m.QoS <= 2 && m.DecodePartial(n.version, body))
 	if !identified || !packet.ValidTopic(m.Topic) || !utf8.Valid(m.Topic) {
 		return fmt.Errorf("%w: a malformed PUBLISH for the topic %.100q", client.ErrProtocol, packet.PeekTopic(body))
 	}

@@ -148,7 +148,7 @@ func (e *echoes) take(p *packet.Publish, now time.Time) bool {
 }
 
 func (e *echoes) expire(now time.Time) {
-	for len(e.queue) > maxEchoes || len(e.queue) > 0 && now.Sub(e.queue[0].sent) > echoTimeout {
+	for len(e.queue) > maxEchoes || (len(e.queue) > 0 && now.Sub(e.queue[0].sent) > echoTimeout) {
 		hash := e.queue[0].hash
 		e.queue = e.queue[1:]
 		e.queued[hash]--

@@ -144,7 +144,7 @@ func (c *connection) compare(m *inbound, remote []byte) (isObsolete, first bool)
 		isPending = false
 	}
 	// The order of these checks matters: a message that leaves the backlog in between has been published.
-	return isTwoWay && isPending || c.snapshots.isPublished(remote), current == nil
+	return (isTwoWay && isPending) || c.snapshots.isPublished(remote), current == nil
 }
 
 // awaitDeletion gives the sink time to send a topic's deletion from its backlog. The site does not remember

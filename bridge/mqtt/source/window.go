@@ -88,7 +88,7 @@ func (w *window) tryPut(e entry) bool {
 	defer w.mu.Unlock()
 	used := w.received - w.acked
 	// An empty window accepts a message of any size, which maxPacketSize bounds.
-	if used == uint64(len(w.entries)) || used > 0 && w.bytes+e.bytes > MaxWindowBytes {
+	if used == uint64(len(w.entries)) || (used > 0 && w.bytes+e.bytes > MaxWindowBytes) {
 		return false
 	}
 	*w.at(w.received) = e

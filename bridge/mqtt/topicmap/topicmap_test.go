@@ -28,7 +28,7 @@ func TestMap(t *testing.T) {
 		{rules.ToLocal(), "there/a/1", ""},
 	} {
 		got, rule := c.mapper.Map(c.topic)
-		if rule == nil && (c.want != "" || got != c.topic) || rule != nil && got != c.want {
+		if (rule == nil && (c.want != "" || got != c.topic)) || (rule != nil && got != c.want) {
 			t.Errorf("%s: got %q from rule %+v, want %q", c.topic, got, rule, c.want)
 		}
 	}

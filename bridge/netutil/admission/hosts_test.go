@@ -30,7 +30,7 @@ func TestHosts(t *testing.T) {
 		r, w := httptest.NewRequest("GET", "/", nil), httptest.NewRecorder()
 		r.Host = host
 		h.ServeHTTP(w, r)
-		if got := w.Code != http.StatusForbidden; got != want || !want && !strings.Contains(w.Body.String(), "add the name to --hosts") {
+		if got := w.Code != http.StatusForbidden; got != want || (!want && !strings.Contains(w.Body.String(), "add the name to --hosts")) {
 			t.Errorf("%q: got %d %s, want allowed = %t", host, w.Code, w.Body, want)
 		}
 	}

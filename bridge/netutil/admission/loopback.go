@@ -13,5 +13,5 @@ func IsLoopback(address string) bool {
 		return false
 	}
 	addr, err := netip.ParseAddr(host)
-	return host == "localhost" || err == nil && addr.Unmap().IsLoopback()
+	return host == "localhost" || (err == nil && addr.Unmap().IsLoopback())
 }

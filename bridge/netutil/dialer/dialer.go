@@ -82,7 +82,7 @@ func (d *Dialer) Dial(ctx context.Context, network, address string) (net.Conn, e
 // does.
 func isDone(ctx context.Context) bool {
 	deadline, ok := ctx.Deadline()
-	return ctx.Err() != nil || ok && !time.Now().Before(deadline)
+	return ctx.Err() != nil || (ok && !time.Now().Before(deadline))
 }
 
 // connect dials directly or through the proxy. The connection it returns is always a *conn.

@@ -289,7 +289,7 @@ func readSequence(in *bufio.Reader) string {
 		sequence = append(sequence, b)
 		introducer := len(sequence) == 1 && (b == '[' || b == 'O')
 		parameter := len(sequence) > 1 && b >= '0' && b <= '?'
-		if err != nil || !introducer && !parameter {
+		if err != nil || (!introducer && !parameter) {
 			break
 		}
 	}

@@ -171,7 +171,7 @@ func (s *firstSite) runBlock(block string) {
 			out, err = s.run(m[1], m[2])
 			return err == nil && hasParts(out, outputs[i])
 		}
-		if isGood := try() || reads.MatchString(m[2]) && await.Until(try); !isGood {
+		if isGood := try() || (reads.MatchString(m[2]) && await.Until(try)); !isGood {
 			s.t.Fatalf("%sgot %v\n%s\nwant\n%s", m[0], err, out, outputs[i])
 		}
 		s.code = cmp.Or(joinCode.FindString(out), s.code)

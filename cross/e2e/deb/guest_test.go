@@ -45,7 +45,7 @@ func (g *guest) tryShell() error {
 		attempt, cancel := context.WithTimeout(ctx, 10*time.Second) // the emulator accepts connections before the machine does
 		_, err := g.tryUntil(attempt, ":")
 		cancel()
-		if err == nil || g.vm != nil && g.vm.Reason() != vm.PoweredOn || retry.Sleep(ctx, 200*time.Millisecond) != nil {
+		if err == nil || (g.vm != nil && g.vm.Reason() != vm.PoweredOn) || retry.Sleep(ctx, 200*time.Millisecond) != nil {
 			return err
 		}
 	}

@@ -40,7 +40,7 @@ func TestCommandsFromUpstream(t *testing.T) {
 		press.Expect(ids...)
 		commander.Expect(ids[len(ids)-1], downlink.Delivered)
 		awaitStatus(func(s *status.Downlink) bool {
-			return s.LastGap == nil && gap == "" || s.LastGap != nil && strings.Contains(s.LastGap.Text, gap) && gap != ""
+			return (s.LastGap == nil && gap == "") || (s.LastGap != nil && strings.Contains(s.LastGap.Text, gap) && gap != "")
 		})
 	}
 	send := func(ids ...string) {

@@ -252,7 +252,7 @@ func TestVerifyLiveFirstWithFailover(t *testing.T) {
 	await.True(t, func() bool {
 		s.wantResult(noFindings)
 		v, err := s.View(t.Context())
-		return t.Failed() || err == nil && v.Drained()
+		return t.Failed() || (err == nil && v.Drained())
 	}, "the backlog to drain")
 	s.wantVerified(fmt.Sprintf("complete: %d records", s.ledger.Tally().Acked))
 	if r := s.compare(); r.Reordered == 0 || r.Lost+r.Duplicated > 0 {

@@ -76,7 +76,7 @@ func (g *gateway) isInLesserSite(ctx context.Context, own *api.Site) bool {
 		}
 	}
 	for id, size := range sizes {
-		isGreater := size > sizes[own.ID] || size == sizes[own.ID] && id < own.ID
+		isGreater := size > sizes[own.ID] || (size == sizes[own.ID] && id < own.ID)
 		if own.ID != "" && hasQuorum[id] && isGreater {
 			return true
 		}
@@ -143,7 +143,7 @@ func (w *walk) recoverSite(ctx context.Context, site string) error {
 		}
 		r, err := quorum.Inspect(filepath.Join(g.data(), "quorum"))
 		isMember := slices.ContainsFunc(r.Servers, func(s quorum.Server) bool { return s.Name == g.Name })
-		if err == nil && isMember && (r.Term > newest.Term || r.Term == newest.Term && r.LogIndex > newest.LogIndex) {
+		if err == nil && isMember && (r.Term > newest.Term || (r.Term == newest.Term && r.LogIndex > newest.LogIndex)) {
 			best, newest = g, r
 		}
 	}

@@ -121,7 +121,7 @@ func TestAddUpstreamFindsEachFault(t *testing.T) {
 		if err := f.AddUpstream(c.records, l); err != nil {
 			t.Fatal(err)
 		}
-		if c.found == nil && len(f.Problems()) > 0 || c.found != nil && c.found(f).Count == 0 {
+		if (c.found == nil && len(f.Problems()) > 0) || (c.found != nil && c.found(f).Count == 0) {
 			t.Errorf("%s: got problems %q", name, f.Problems())
 		}
 	}

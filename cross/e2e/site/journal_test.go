@@ -114,7 +114,7 @@ func (j *Journal) addRepacked(dir string) error {
 				return fmt.Errorf("%s: %w", j.Name, err)
 			}
 			b, err := readBatch(raw)
-			if sum, ok := current[b.Base]; err != nil || ok && sum != b.Sum {
+			if sum, ok := current[b.Base]; err != nil || (ok && sum != b.Sum) {
 				return errors.Join(fmt.Errorf("%s: %s: the batch at offset %d is not the one in the journal", j.Name, id, l.Next), err)
 			}
 			if l.Next, l.Batches = b.Next, append(l.Batches, b); !onFlash[b.Sum] {

@@ -82,7 +82,7 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 	must(t, s.Net.CutOff(others[0].Host, last.Host))
 	must(t, others[0].Start(ctx))
 	awaitPartitions(t, s, func(q *api.Partition) bool {
-		return q.Partition != p.Partition || len(q.ISR) == 1 && q.ISR[0] == last.Gateway.Name
+		return q.Partition != p.Partition || (len(q.ISR) == 1 && q.ISR[0] == last.Gateway.Name)
 	})
 	awaitAcked(t, s, 300) // with one replica
 	must(t, f.Stop())

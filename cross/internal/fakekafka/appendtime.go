@@ -31,7 +31,7 @@ func reportAppendTime(ctx context.Context, cluster *kfake.Cluster, address strin
 		}
 		to := &req.Topics[0]
 		reports := cluster.TopicInfo(metadata.StatusStream)
-		if reports == nil || to.Topic != reports.Topic && to.TopicID != reports.TopicID {
+		if reports == nil || (to.Topic != reports.Topic && to.TopicID != reports.TopicID) {
 			return nil, nil, false
 		}
 		to.Topic, to.TopicID = reports.Topic, reports.TopicID // the client may use another version

@@ -24,7 +24,7 @@ func TestPreviousIncarnationIsNotRegistered(t *testing.T) {
 		if g.isRegistered(previous) {
 			t.Errorf("incarnation %d: registered with the previous incarnation, want not registered", incarnation)
 		}
-		if !g.isRegistered(registered(1, incarnation)) || !g.isRegistered(registered(2, 1)) && incarnation > 1 {
+		if !g.isRegistered(registered(1, incarnation)) || (!g.isRegistered(registered(2, 1)) && incarnation > 1) {
 			t.Errorf("incarnation %d: not registered, want registered", incarnation)
 		}
 		fenced, noQuorum := registered(1, incarnation), registered(1, incarnation)

@@ -139,7 +139,7 @@ func OneLine(s string) string {
 
 // Printable escapes control characters, so that text from a device can't change the terminal.
 func Printable(s string) string {
-	if !strings.ContainsFunc(s, func(r rune) bool { return r == utf8.RuneError || !unicode.IsPrint(r) && r != '\t' }) {
+	if !strings.ContainsFunc(s, func(r rune) bool { return r == utf8.RuneError || (!unicode.IsPrint(r) && r != '\t') }) {
 		return s
 	}
 	q := strconv.Quote(s)

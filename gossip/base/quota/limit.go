@@ -165,7 +165,7 @@ func choose(claims []Claim, g group, need, spare int64) (victims []Claim, ok boo
 	slices.SortStableFunc(claims, func(a, b Claim) int { return cmp.Or(order(&a)-order(&b), cmp.Compare(b.Rank, a.Rank)) })
 	var freed int64
 	for i, c := range claims {
-		enough := freed >= need+spare || freed >= need && !g.has(&c)
+		enough := freed >= need+spare || (freed >= need && !g.has(&c))
 		if enough || c.Evict == nil {
 			return claims[:i], freed >= need
 		}

@@ -169,7 +169,7 @@ func (p *Pool) evictFor(wanted *Lease) {
 			// A principal keeps its only lease as long as that makes progress. Otherwise a large, slow
 			// request might never finish.
 			isOneOfMany := u.principal != wanted.principal && p.principals[u.principal].size > u.size
-			return time.Since(u.progress) >= p.stall || isOneOfMany && time.Since(u.since) >= evictAfter
+			return time.Since(u.progress) >= p.stall || (isOneOfMany && time.Since(u.since) >= evictAfter)
 		}
 		p.limit.Admit(Claim{Principal: wanted.principal, Size: max(1, wanted.size)}, p.claims(canEvict, &evicted))
 	}

@@ -43,7 +43,7 @@ func (r *Redialer[C]) Get(ctx context.Context, dial func(context.Context) (C, er
 		r.mu.Unlock()
 		return zero, ErrClosed
 	}
-	if r.last == nil || retry.IsReady(r.last.done) && r.last.conn.Err() != nil {
+	if r.last == nil || (retry.IsReady(r.last.done) && r.last.conn.Err() != nil) {
 		dialing, cancel := context.WithCancel(context.Background())
 		r.last = &attempt[C]{cancel: cancel, done: make(chan struct{})}
 		go r.run(dialing, r.last, dial)

@@ -200,7 +200,7 @@ func (s *subscriber) read() error {
 		}
 		h, _ := batch.ParseHeader(one)
 		for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
-			if want := fmt.Sprint(h.BaseOffset); err != nil || r.Offset == next && string(r.Value) != want || r.Offset > next {
+			if want := fmt.Sprint(h.BaseOffset); err != nil || (r.Offset == next && string(r.Value) != want) || r.Offset > next {
 				s.t.Errorf("offset %d has %q, want %q; %v", r.Offset, r.Value, want, err)
 			}
 			next = max(next, r.Offset+1)

@@ -69,7 +69,7 @@ func (f *Faulty) fail(op Op, name string) error {
 	defer f.mu.Unlock()
 	for i, r := range f.rules {
 		matches, _ := filepath.Match(r.Path, filepath.Base(name))
-		if r.Op != op || r.Path != "" && !matches {
+		if r.Op != op || (r.Path != "" && !matches) {
 			continue
 		}
 		if r.Fail--; r.Fail == 0 {

@@ -39,7 +39,7 @@ func (c nameChange) apply(names map[string]*inode) {
 func (p *PowerCut) crashNames(rng *rand.Rand, outcome Outcome) map[string]*inode {
 	names := maps.Clone(p.durable)
 	for _, c := range p.changes {
-		if outcome == Kept || outcome != Lost && rng.IntN(2) == 0 {
+		if outcome == Kept || (outcome != Lost && rng.IntN(2) == 0) {
 			c.apply(names)
 		}
 	}

@@ -402,7 +402,7 @@ func (j journal) record(i int) []byte { return bytes.Repeat([]byte{byte('0' + i)
 // run writes records until the power is cut and returns the number that were acknowledged.
 func (j journal) run(p *PowerCut) (acked int) {
 	f, err := p.Create("journal")
-	if err != nil || j.syncName && p.SyncDir(".") != nil {
+	if err != nil || (j.syncName && p.SyncDir(".") != nil) {
 		return 0
 	}
 	for i := range journalRecords {

@@ -173,7 +173,7 @@ func readFile(t *testing.T, system vfs.FS, name string) string {
 		t.Fatal(err)
 	}
 	b := make([]byte, size)
-	if n, err := f.ReadAt(b, 0); n != len(b) || err != nil && err != io.EOF {
+	if n, err := f.ReadAt(b, 0); n != len(b) || (err != nil && err != io.EOF) {
 		t.Fatalf("read %d of %d bytes: %v", n, len(b), err)
 	}
 	return string(b)
