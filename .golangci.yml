@@ -22,7 +22,7 @@ linters:
         - {name: cistern/gossip/base/atomicfile.WriteJSON, tag: json, arg-pos: 1}
         - {name: (*cistern/agent/install/service.Service).SaveBackup, tag: json, arg-pos: 1}
     nolintlint: {require-explanation: true, require-specific: true}
-    staticcheck: {checks: [all, -QF*, -ST1000, -ST1003, -ST1016, -ST1020, -ST1021, -ST1022]} # QF are refactorings for editors
+    staticcheck: {checks: [all, -QF*, -ST1000, -ST1003, -ST1020, -ST1021, -ST1022]} # QF are refactorings for editors
   exclusions:
     presets: [std-error-handling]
     rules:

@@ -209,29 +209,29 @@ func connectTestDevice(t *testing.T, a *Agent, o deviceOptions) *testDevice {
 	return p
 }
 
-func (p *testDevice) subscribeTo(filter string, qos packet.Options) {
-	p.t.Helper()
+func (d *testDevice) subscribeTo(filter string, qos packet.Options) {
+	d.t.Helper()
 	subscribe := packet.Subscribe{PacketID: 1}
 	subscribe.Add(filter, qos)
-	p.send(subscribe.AppendTo(nil, packet.V5))
-	p.await(packet.TypeSuback)
+	d.send(subscribe.AppendTo(nil, packet.V5))
+	d.await(packet.TypeSuback)
 }
 
 // await reads until a packet of the given type arrives. It buffers messages and completes QoS 2 deliveries.
-func (p *testDevice) await(want packet.Type) {
-	p.t.Helper()
+func (d *testDevice) await(want packet.Type) {
+	d.t.Helper()
 	for {
-		h, body, err := p.in.Next()
+		h, body, err := d.in.Next()
 		if err != nil {
-			p.t.Fatalf("%s got no %s: %v", p.id, want, err)
+			d.t.Fatalf("%s got no %s: %v", d.id, want, err)
 		}
 		switch h.Type {
 		case packet.TypePublish:
 			var m packet.Publish
-			await.NoError(p.t, m.Decode(packet.V5, h.Flags, slices.Clone(body)))
-			p.early = append(p.early, m)
+			await.NoError(d.t, m.Decode(packet.V5, h.Flags, slices.Clone(body)))
+			d.early = append(d.early, m)
 		case packet.TypePubrel:
-			p.send(packet.AppendAck(nil, packet.V5, packet.TypePubcomp, binary.BigEndian.Uint16(body), packet.Success))
+			d.send(packet.AppendAck(nil, packet.V5, packet.TypePubcomp, binary.BigEndian.Uint16(body), packet.Success))
 		}
 		if h.Type == want {
 			return
@@ -240,46 +240,46 @@ func (p *testDevice) await(want packet.Type) {
 }
 
 // receive reads the next message, which must have the given payload. It does not acknowledge it.
-func (p *testDevice) receive(want string) (m packet.Publish) {
-	p.t.Helper()
-	if len(p.early) == 0 {
-		p.await(packet.TypePublish)
+func (d *testDevice) receive(want string) (m packet.Publish) {
+	d.t.Helper()
+	if len(d.early) == 0 {
+		d.await(packet.TypePublish)
 	}
-	m, p.early = p.early[0], p.early[1:]
+	m, d.early = d.early[0], d.early[1:]
 	if string(m.Payload) != want {
-		p.t.Fatalf("%s got %.50q, want %.50q", p.id, m.Payload, want)
+		d.t.Fatalf("%s got %.50q, want %.50q", d.id, m.Payload, want)
 	}
 	return m
 }
 
-func (p *testDevice) ack(m packet.Publish, reason packet.Reason) {
+func (d *testDevice) ack(m packet.Publish, reason packet.Reason) {
 	if t, ok := map[byte]packet.Type{1: packet.TypePuback, 2: packet.TypePubrec}[m.QoS]; ok {
-		p.send(packet.AppendAck(nil, packet.V5, t, m.PacketID, reason))
+		d.send(packet.AppendAck(nil, packet.V5, t, m.PacketID, reason))
 	}
 }
 
 // expect reads and acknowledges the next messages.
-func (p *testDevice) expect(payloads ...string) {
-	p.t.Helper()
+func (d *testDevice) expect(payloads ...string) {
+	d.t.Helper()
 	for _, want := range payloads {
-		p.ack(p.receive(want), packet.Success)
+		d.ack(d.receive(want), packet.Success)
 	}
 }
 
 // publishLocal publishes a local message, and waits for its PUBACK.
-func (p *testDevice) publishLocal(topic, payload string, retain bool) {
-	p.t.Helper()
-	p.send((&packet.Publish{Topic: []byte(topic), Payload: []byte(payload), QoS: 1, PacketID: 1, Retain: retain}).AppendTo(nil, packet.V5))
-	p.await(packet.TypePuback)
+func (d *testDevice) publishLocal(topic, payload string, retain bool) {
+	d.t.Helper()
+	d.send((&packet.Publish{Topic: []byte(topic), Payload: []byte(payload), QoS: 1, PacketID: 1, Retain: retain}).AppendTo(nil, packet.V5))
+	d.await(packet.TypePuback)
 }
 
 // disconnect disconnects, and waits until the gateway has closed the connection.
-func (p *testDevice) disconnect() {
-	p.send((&packet.Disconnect{}).AppendTo(nil, packet.V5))
+func (d *testDevice) disconnect() {
+	d.send((&packet.Disconnect{}).AppendTo(nil, packet.V5))
 	for err := error(nil); err == nil; {
-		_, _, err = p.in.Next()
+		_, _, err = d.in.Next()
 	}
-	p.close()
+	d.close()
 }
 
 // runWithClock runs a gateway whose clock is trusted if synced is true.

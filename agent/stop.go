@@ -34,7 +34,7 @@ var (
 // that case.
 type boardStop struct{ board.Event }
 
-func (o boardStop) Error() string { return string(o.Kind) }
+func (s boardStop) Error() string { return string(s.Kind) }
 
 // stop stops all parts in the stages defined by package part. Parts that write to disk stop first, and
 // connections to other gateways close last.

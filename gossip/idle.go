@@ -45,18 +45,18 @@ func (m *Membership) isAlert() bool {
 }
 
 // set records whether all members are idle, and reports whether that is a change.
-func (r *idleState) set(all bool) (changed bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+func (s *idleState) set(all bool) (changed bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	switch {
-	case all == (r.ended != nil):
+	case all == (s.ended != nil):
 		return false
 	case all:
-		r.ended = make(chan struct{})
+		s.ended = make(chan struct{})
 	default:
-		close(r.ended)
-		r.ended = nil
-		r.wokeAt = time.Now()
+		close(s.ended)
+		s.ended = nil
+		s.wokeAt = time.Now()
 	}
 	return true
 }

@@ -76,39 +76,39 @@ func newDiskImage(t *testing.T, closed bool, size int) *diskImage {
 	return c.copy(t)
 }
 
-// copy returns a copy of c for one test.
-func (c *diskImage) copy(t *testing.T) *diskImage {
-	o := *c
+// copy returns a copy of d for one test.
+func (d *diskImage) copy(t *testing.T) *diskImage {
+	o := *d
 	o.t, o.dir = t, filepath.Join(t.TempDir(), "store")
-	await.NoError(t, os.CopyFS(o.dir, os.DirFS(c.dir)))
-	o.live = slices.Clone(c.live)
+	await.NoError(t, os.CopyFS(o.dir, os.DirFS(d.dir)))
+	o.live = slices.Clone(d.live)
 	for i, name := range o.live {
 		o.live[i] = o.path(name)
 	}
-	o.spare = o.path(c.spare)
+	o.spare = o.path(d.spare)
 	return &o
 }
 
-func (c *diskImage) path(name string) string {
-	return filepath.Join(c.dir, "segments", filepath.Base(name))
+func (d *diskImage) path(name string) string {
+	return filepath.Join(d.dir, "segments", filepath.Base(name))
 }
 
-func (c *diskImage) remove(files ...string) {
+func (d *diskImage) remove(files ...string) {
 	for _, name := range files {
-		await.NoError(c.t, os.Remove(name))
+		await.NoError(d.t, os.Remove(name))
 	}
 }
 
-func (c *diskImage) change(name string, fn func(b []byte) []byte) {
+func (d *diskImage) change(name string, fn func(b []byte) []byte) {
 	b, err := os.ReadFile(name)
 	if err == nil {
 		err = os.WriteFile(name, fn(b), 0o600)
 	}
-	await.NoError(c.t, err)
+	await.NoError(d.t, err)
 }
 
-func (c *diskImage) fill(name string, with byte, from, to int) {
-	c.change(name, func(b []byte) []byte {
+func (d *diskImage) fill(name string, with byte, from, to int) {
+	d.change(name, func(b []byte) []byte {
 		for i := from; i < min(to, len(b)); i++ {
 			b[i] = with
 		}
@@ -116,19 +116,19 @@ func (c *diskImage) fill(name string, with byte, from, to int) {
 	})
 }
 
-func (c *diskImage) cut(name string, size int) {
-	c.change(name, func(b []byte) []byte { return b[:size] })
+func (d *diskImage) cut(name string, size int) {
+	d.change(name, func(b []byte) []byte { return b[:size] })
 }
 
-func (c *diskImage) swap(a, b string) {
-	await.NoError(c.t, errors.Join(os.Rename(a, a+"x"), os.Rename(b, a), os.Rename(a+"x", b)))
+func (d *diskImage) swap(a, b string) {
+	await.NoError(d.t, errors.Join(os.Rename(a, a+"x"), os.Rename(b, a), os.Rename(a+"x", b)))
 }
 
 // flip flips one bit in each of several bytes, starting at position from, or at random positions if from is
 // 0.
-func (c *diskImage) flip(name string, from, bits int) {
+func (d *diskImage) flip(name string, from, bits int) {
 	rng := rand.New(rand.NewPCG(1, 1))
-	c.change(name, func(b []byte) []byte {
+	d.change(name, func(b []byte) []byte {
 		for i := range bits {
 			at := from + i
 			if from == 0 {
@@ -140,12 +140,12 @@ func (c *diskImage) flip(name string, from, bits int) {
 	})
 }
 
-func (c *diskImage) last() string { return c.live[len(c.live)-1] }
+func (d *diskImage) last() string { return d.live[len(d.live)-1] }
 
-func (c *diskImage) copyFile(from, to string) {
+func (d *diskImage) copyFile(from, to string) {
 	b, err := os.ReadFile(from)
-	await.NoError(c.t, err)
-	c.change(to, func([]byte) []byte { return b })
+	await.NoError(d.t, err)
+	d.change(to, func([]byte) []byte { return b })
 }
 
 const (
@@ -226,9 +226,9 @@ func exists(name string) bool {
 
 // open opens the store the way a standalone gateway does. lost returns the number of records in Losses and
 // whether there may be more.
-func (c *diskImage) open() (s *Store, lost func() (records int, more bool)) {
-	s = openImageStore(c.t, Config{Dir: c.dir, SegmentBytes: MinSegmentBytes})
-	c.t.Cleanup(func() { s.Close() })
+func (d *diskImage) open() (s *Store, lost func() (records int, more bool)) {
+	s = openImageStore(d.t, Config{Dir: d.dir, SegmentBytes: MinSegmentBytes})
+	d.t.Cleanup(func() { s.Close() })
 	return s, func() (records int, more bool) {
 		for _, l := range s.Losses() {
 			records += int(l.Records)
@@ -239,9 +239,9 @@ func (c *diskImage) open() (s *Store, lost func() (records int, more bool)) {
 }
 
 // files returns the content of all files.
-func (c *diskImage) files() map[string]string {
+func (d *diskImage) files() map[string]string {
 	all := map[string]string{}
-	if err := filepath.WalkDir(c.dir, func(name string, e fs.DirEntry, err error) error {
+	if err := filepath.WalkDir(d.dir, func(name string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
 			return err
 		}
@@ -249,21 +249,21 @@ func (c *diskImage) files() map[string]string {
 		all[name] = string(b)
 		return err
 	}); err != nil {
-		c.t.Fatal(err)
+		d.t.Fatal(err)
 	}
 	return all
 }
 
 // check returns the results of Inspector.Verify: the problems, the number of missing records, and the number
 // that earlier runs found lost. It fails the test if Verify modifies any file.
-func (c *diskImage) check() (problems []string, missing, before int) {
-	files := c.files()
+func (d *diskImage) check() (problems []string, missing, before int) {
+	files := d.files()
 	defer func() {
-		if !maps.Equal(files, c.files()) {
-			c.t.Errorf("Verify modified files (-want +got):\n%s", cmp.Diff(files, c.files()))
+		if !maps.Equal(files, d.files()) {
+			d.t.Errorf("Verify modified files (-want +got):\n%s", cmp.Diff(files, d.files()))
 		}
 	}()
-	r := verifyStore(c.t, vfs.OS, c.dir)
+	r := verifyStore(d.t, vfs.OS, d.dir)
 	for _, p := range r.Partitions {
 		missing += int(p.Missing)
 	}
@@ -274,7 +274,7 @@ func (c *diskImage) check() (problems []string, missing, before int) {
 }
 
 // drain reads the undrained records and returns how many there were.
-func (c *diskImage) drain(s *Store) (arrived int) {
+func (d *diskImage) drain(s *Store) (arrived int) {
 	for p := range imagePartitions {
 		g := s.Log(pid(p))
 		for at := max(g.StartOffset(), g.Released()); at < g.HighWatermark(); {
@@ -284,10 +284,10 @@ func (c *diskImage) drain(s *Store) (arrived int) {
 				continue
 			}
 			if err != nil {
-				c.t.Fatalf("%s at %d: %v", g.Partition(), at, err)
+				d.t.Fatalf("%s at %d: %v", g.Partition(), at, err)
 			}
-			arrived += len(slices.DeleteFunc(offsetsOf(c.t, buf), func(o int64) bool { return o < at }))
-			at = nextOf(c.t, buf)
+			arrived += len(slices.DeleteFunc(offsetsOf(d.t, buf), func(o int64) bool { return o < at }))
+			at = nextOf(d.t, buf)
 		}
 	}
 	return arrived
@@ -352,24 +352,24 @@ func TestLostRegions(t *testing.T) {
 
 // verify opens the damaged store twice and compares the numbers of drained, missing and lost records. maxLost
 // and harmless have the same meaning as in damages.
-func (c *diskImage) verify(maxLost int, closed, harmless bool) {
-	t := c.t
-	problems, checked, _ := c.check()
-	s, lost := c.open()
+func (d *diskImage) verify(maxLost int, closed, harmless bool) {
+	t := d.t
+	problems, checked, _ := d.check()
+	s, lost := d.open()
 	await.NoError(t, errors.Join(s.SetWithoutReplicas(), s.findLosses()))
-	arrived := c.drain(s)
-	missing := c.records - arrived
+	arrived := d.drain(s)
+	missing := d.records - arrived
 	n, more := lost()
 	if missing < 0 || missing > maxLost {
-		t.Errorf("%d of %d records are missing, want at most %d", missing, c.records, maxLost)
+		t.Errorf("%d of %d records are missing, want at most %d", missing, d.records, maxLost)
 	}
-	if n > missing || (n < missing && !more && missing > c.late) || (more && closed) {
+	if n > missing || (n < missing && !more && missing > d.late) || (more && closed) {
 		t.Errorf("Losses has %d records, and maybe more: %v; want %d", n, more, missing)
 	}
 	if checked > missing || (checked < missing && closed) {
 		t.Errorf("Verify found %d missing records, want %d", checked, missing)
 	}
-	if missing > c.late && len(problems) == 0 {
+	if missing > d.late && len(problems) == 0 {
 		t.Errorf("Verify found no problem, although %d records are missing", missing)
 	}
 	if harmless && len(problems) > 0 {
@@ -380,12 +380,12 @@ func (c *diskImage) verify(maxLost int, closed, harmless bool) {
 		mustAppend(t, s.Log(pid(p)), "new")
 	}
 	await.NoError(t, s.Close())
-	if _, _, before := c.check(); before != n {
+	if _, _, before := d.check(); before != n {
 		t.Errorf("Verify lists %d lost records, want %d", before, n)
 	}
-	s, lost = c.open()
+	s, lost = d.open()
 	await.NoError(t, errors.Join(s.SetWithoutReplicas(), s.findLosses()))
-	if got := c.drain(s); got != arrived+imagePartitions {
+	if got := d.drain(s); got != arrived+imagePartitions {
 		t.Errorf("after another start %d records are drained, want %d", got, arrived+imagePartitions)
 	}
 	if again, _ := lost(); again != n {
@@ -394,7 +394,7 @@ func (c *diskImage) verify(maxLost int, closed, harmless bool) {
 
 	for s.freeFirst(s.lanes[1], func(*Log, metadata.StreamConfig, int64) bool { return true }) {
 	}
-	held, dropped := c.drain(s), 0
+	held, dropped := d.drain(s), 0
 	for _, g := range s.Logs() {
 		dropped += int(g.Dropped())
 	}

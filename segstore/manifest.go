@@ -67,8 +67,8 @@ var errNoManifest = errors.New("the journal has no valid manifest")
 
 // encode returns the payload, prefixed with its length and CRC. The length is needed because the remains of
 // an older, longer manifest may follow.
-func (w *manifest) encode() ([]byte, error) {
-	text, err := msgpack.Marshal(w)
+func (m *manifest) encode() ([]byte, error) {
+	text, err := msgpack.Marshal(m)
 	b := binary.BigEndian.AppendUint32(nil, uint32(len(text)))
 	return append(binary.BigEndian.AppendUint32(b, crc32.Checksum(text, castagnoli)), text...), err
 }

@@ -15,7 +15,7 @@ type recordRange struct {
 }
 
 // isBacklog reports whether the records belong to a stream that is drained.
-func (n recordRange) isBacklog() bool { return n.log != nil && !n.log.local.Load() }
+func (r recordRange) isBacklog() bool { return r.log != nil && !r.log.local.Load() }
 
 // AvailableBytes estimates how many more bytes of backlog the store can hold: the free slots plus the droppable
 // segments and packs, minus the local reserve. It stops counting once it exceeds atMost or ctx is canceled.

@@ -53,7 +53,7 @@ type keyRange struct {
 	Version  uint64
 }
 
-func (s keyRange) has(key string) bool { return key >= s.From && (s.To == "" || key < s.To) }
+func (r keyRange) has(key string) bool { return key >= r.From && (r.To == "" || key < r.To) }
 
 // prefixRange returns the range of keys that start with prefix.
 func prefixRange(prefix string) keyRange {

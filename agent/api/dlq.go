@@ -73,12 +73,12 @@ func AddRejection(all []Rejection, r Rejection) []Rejection {
 
 // String describes the number of records per stream, the reasons, the newest record's key, and any retries in
 // progress.
-func (q *DLQ) String() string {
+func (d *DLQ) String() string {
 	var streams, reasons, retries []string
-	for _, name := range slices.Sorted(maps.Keys(q.Streams)) {
-		streams = append(streams, human.Plural(q.Streams[name], "record")+" of "+name)
+	for _, name := range slices.Sorted(maps.Keys(d.Streams)) {
+		streams = append(streams, human.Plural(d.Streams[name], "record")+" of "+name)
 	}
-	for _, r := range slices.Backward(q.Reasons) {
+	for _, r := range slices.Backward(d.Reasons) {
 		reasons = append(reasons, fmt.Sprintf("%s for %s", human.Count(r.Records), r.Reason))
 	}
 	text := human.Names(streams)
@@ -86,11 +86,11 @@ func (q *DLQ) String() string {
 		text += ", " + strings.Join(reasons, ", ")
 	}
 	text += "; the latest"
-	if q.Key != "" {
-		text += fmt.Sprintf(", of %q,", q.Key)
+	if d.Key != "" {
+		text += fmt.Sprintf(", of %q,", d.Key)
 	}
-	text += " was rejected with: " + cmp.Or(q.Reason, "unknown")
-	for _, r := range q.Retries {
+	text += " was rejected with: " + cmp.Or(d.Reason, "unknown")
+	for _, r := range d.Retries {
 		one := fmt.Sprintf("%s of %s", human.Plural(r.Records, "record"), r.Partition)
 		if r.Error != "" {
 			one += " (" + r.State + ": " + r.Error + ")"

@@ -67,14 +67,14 @@ func endpoint[Request, Response any](r Route) Endpoint[Request, Response] {
 
 // Send sends the request to the client's gateway. A gateway that does not serve this kind of request returns
 // the code and text of Route.Unsupported. See [Client] for the other errors.
-func (o Endpoint[Request, Response]) Send(ctx context.Context, c *Client, request Request) (Response, error) {
-	return call[Response](ctx, c, o.route.Pattern, &request)
+func (e Endpoint[Request, Response]) Send(ctx context.Context, c *Client, request Request) (Response, error) {
+	return call[Response](ctx, c, e.route.Pattern, &request)
 }
 
 // Handle registers do as the endpoint's handler in s. It must be called before s starts serving, and do must
 // be safe for concurrent use.
-func (o Endpoint[Request, Response]) Handle(s Registry, do func(context.Context, Request) (Response, error)) {
-	s.Register(o.route, func(ctx context.Context, request any) (any, error) { return do(ctx, request.(Request)) })
+func (e Endpoint[Request, Response]) Handle(s Registry, do func(context.Context, Request) (Response, error)) {
+	s.Register(e.route, func(ctx context.Context, request any) (any, error) { return do(ctx, request.(Request)) })
 }
 
 // Action is an Endpoint with an empty response.

@@ -130,9 +130,9 @@ func New(c Config) (all Bridges, err error) {
 }
 
 // Run runs each bridge whenever it is assigned to this gateway, until ctx is canceled.
-func (all Bridges) Run(ctx context.Context, subscribers Subscribers) error {
+func (bs Bridges) Run(ctx context.Context, subscribers Subscribers) error {
 	group, ctx := errgroup.WithContext(ctx)
-	for _, b := range all {
+	for _, b := range bs {
 		run := func(ctx context.Context) error { return b.run(ctx, subscribers) }
 		group.Go(func() error { return b.cfg.Site.WhileAssigned(ctx, b.Name, run) })
 		group.Go(func() error { return b.standBy(ctx) })
@@ -256,8 +256,8 @@ func (b *bridge) isRetained(m *record.Message) bool {
 }
 
 // FindLoop implements mqtt.Bridges. It does not matter which gateway runs a bridge.
-func (all Bridges) FindLoop(ctx context.Context, address netip.Addr, notice, filter string) string {
-	for _, b := range all {
+func (bs Bridges) FindLoop(ctx context.Context, address netip.Addr, notice, filter string) string {
+	for _, b := range bs {
 		if b.newSource().Loops(ctx, source.Bridge{Address: address, Notice: notice}, filter) {
 			return b.URL
 		}
@@ -266,9 +266,9 @@ func (all Bridges) FindLoop(ctx context.Context, address netip.Addr, notice, fil
 }
 
 // Status returns the status of each bridge.
-func (all Bridges) Status() []api.Bridge {
+func (bs Bridges) Status() []api.Bridge {
 	out := []api.Bridge{}
-	for _, b := range all {
+	for _, b := range bs {
 		out = append(out, b.status())
 	}
 	return out

@@ -52,10 +52,10 @@ func load(t *table.Table, bridge string) (saved positions, isKnown bool) {
 
 // Begin gives each new bridge the ends of the logs as its positions. Call it before devices can connect, so that the
 // bridge misses none of their messages, wherever and whenever it starts to run.
-func (all Bridges) Begin(ctx context.Context) {
+func (bs Bridges) Begin(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, beginTimeout)
 	defer cancel()
-	for _, b := range all {
+	for _, b := range bs {
 		if _, isKnown := load(b.cfg.Table, b.Name); b.Sends() && !isKnown {
 			b.awaitPositions(ctx)
 		}
@@ -134,8 +134,8 @@ func (b *bridge) put(key string, value []byte) {
 }
 
 // NeededFrom returns the lowest offset of a partition that a bridge has yet to pass, or end if that is lower.
-func (all Bridges) NeededFrom(p metadata.PartitionID, end int64) int64 {
-	for _, b := range all {
+func (bs Bridges) NeededFrom(p metadata.PartitionID, end int64) int64 {
+	for _, b := range bs {
 		if saved, isKnown := load(b.cfg.Table, b.Name); isKnown && b.Sends() {
 			end = min(end, saved[p].Offset)
 		}

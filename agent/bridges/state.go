@@ -91,9 +91,9 @@ func (b *bridge) hasSysState() bool {
 
 // SysStates implements mqtt.Bridges. It returns the state topics under $SYS, which each gateway serves
 // without storing them.
-func (all Bridges) SysStates() map[string]func() string {
+func (bs Bridges) SysStates() map[string]func() string {
 	states := map[string]func() string{}
-	for _, b := range all {
+	for _, b := range bs {
 		if b.hasSysState() {
 			states[b.LocalStateTopic] = func() string { return stateText(b.isConnected()) }
 		}

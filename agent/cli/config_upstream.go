@@ -24,21 +24,21 @@ type viaUpstreamFlags struct {
 	delivery senderFlags
 }
 
-func (t *viaUpstreamFlags) add(c *cobra.Command) {
-	c.Flags().BoolVar(&t.set, "via-upstream", false, "for a site that you can't reach")
-	t.delivery.add(c)
+func (f *viaUpstreamFlags) add(c *cobra.Command) {
+	c.Flags().BoolVar(&f.set, "via-upstream", false, "for a site that you can't reach")
+	f.delivery.add(c)
 }
 
 // checkFlags rejects flags that have no effect in the chosen mode, since they could refer to a different site
 // than the one being changed.
-func (t *viaUpstreamFlags) checkFlags(c *cobra.Command) error {
+func (f *viaUpstreamFlags) checkFlags(c *cobra.Command) error {
 	for _, name := range []string{"site", "wait"} {
-		if !t.set && c.Flags().Changed(name) {
+		if !f.set && c.Flags().Changed(name) {
 			return usageError("", "--%s needs --via-upstream", name)
 		}
 	}
 	for _, name := range []string{"gateway", "data", "overlay"} {
-		if t.set && c.Flags().Changed(name) {
+		if f.set && c.Flags().Changed(name) {
 			return usageError("specify the site with --site", "--%s and --via-upstream are mutually exclusive", name)
 		}
 	}
@@ -46,11 +46,11 @@ func (t *viaUpstreamFlags) checkFlags(c *cobra.Command) error {
 }
 
 // send sends a config change and waits until the site has started to roll it out.
-func (t *viaUpstreamFlags) send(c *cobra.Command, gateway *gatewayFlags, req *siteconfig.ChangeRequest) error {
+func (f *viaUpstreamFlags) send(c *cobra.Command, gateway *gatewayFlags, req *siteconfig.ChangeRequest) error {
 	if req.Timeout < configdata.MinTimeout || req.Timeout > configdata.MaxTimeout {
 		return usageError("", "--timeout is %s; the allowed range is %s to %s", req.Timeout, configdata.MinTimeout, human.Age(configdata.MaxTimeout))
 	}
-	cfg, err := (&upstreamFlags{config: gateway.config}).load(t.delivery.site)
+	cfg, err := (&upstreamFlags{config: gateway.config}).load(f.delivery.site)
 	if errors.Is(err, errNoUpstream) {
 		return usageError("specify a file with [uplink] and [downlink] in --config", "%w", err)
 	}
@@ -66,14 +66,14 @@ func (t *viaUpstreamFlags) send(c *cobra.Command, gateway *gatewayFlags, req *si
 	if err != nil {
 		return err
 	}
-	if err := submit(c.Context(), upstream, command, t.delivery.wait > 0); err != nil {
+	if err := submit(c.Context(), upstream, command, f.delivery.wait > 0); err != nil {
 		return err
 	}
 	writeLine(c.OutOrStdout(), "revision %d was sent upstream", req.Revision)
-	if t.delivery.wait <= 0 {
+	if f.delivery.wait <= 0 {
 		return printf(c, "%s\n", resultHint(&cfg))
 	}
-	return t.awaitResponse(c, upstream, &cfg)
+	return f.awaitResponse(c, upstream, &cfg)
 }
 
 func resultHint(cfg *config.Config) string {
@@ -81,9 +81,9 @@ func resultHint(cfg *config.Config) string {
 }
 
 // awaitResponse waits for the site's response to the change and prints it.
-func (t *viaUpstreamFlags) awaitResponse(c *cobra.Command, upstream *sender.Sender, cfg *config.Config) error {
+func (f *viaUpstreamFlags) awaitResponse(c *cobra.Command, upstream *sender.Sender, cfg *config.Config) error {
 	site := cfg.Gateway.Site
-	ctx, cancel := context.WithTimeout(c.Context(), t.delivery.wait)
+	ctx, cancel := context.WithTimeout(c.Context(), f.delivery.wait)
 	defer cancel()
 	r, err := upstream.Receipt(ctx)
 	if err != nil {

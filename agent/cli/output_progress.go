@@ -50,40 +50,40 @@ const (
 
 func newProgressBar(w io.Writer) progressBar { return progressBar{out: w, terminal: onTerminal(w)} }
 
-func (m *progressBar) showRecords(done, total int64, now time.Time) {
+func (b *progressBar) showRecords(done, total int64, now time.Time) {
 	done = min(max(0, done), total)
 	percent := int(min(100, max(0, 100*done/max(1, total))))
 	text := fmt.Sprintf("%d %%, %s of %s", percent, human.Count(done), human.Plural(total, "record"))
 	switch {
-	case m.isWaiting:
-		m.startTime = time.Time{} // the pause says nothing about the rate
+	case b.isWaiting:
+		b.startTime = time.Time{} // the pause says nothing about the rate
 		text += ", waiting"
-	case m.startTime.IsZero() && done > 0:
-		m.startTime = now
-		m.startCount = done
-	case done > m.startCount && done < total:
-		left := float64(now.Sub(m.startTime)) * float64(total-done) / float64(done-m.startCount)
+	case b.startTime.IsZero() && done > 0:
+		b.startTime = now
+		b.startCount = done
+	case done > b.startCount && done < total:
+		left := float64(now.Sub(b.startTime)) * float64(total-done) / float64(done-b.startCount)
 		text += ", " + human.Age(time.Duration(left)) + " left"
 	}
-	m.draw(text, percent, now)
+	b.draw(text, percent, now)
 }
 
-func (m *progressBar) draw(text string, percent int, now time.Time) {
-	if m.lastLine.IsZero() {
-		m.lastLine = now
+func (b *progressBar) draw(text string, percent int, now time.Time) {
+	if b.lastLine.IsZero() {
+		b.lastLine = now
 	}
 	switch filled := barWidth * percent / 100; {
-	case m.terminal:
-		fmt.Fprintf(m.out, "\r[%s%s] %s\x1b[K", strings.Repeat("#", filled), strings.Repeat("-", barWidth-filled), text)
-	case now.Sub(m.lastLine) >= meterLineInterval:
-		m.lastLine = now
-		fmt.Fprintln(m.out, text)
+	case b.terminal:
+		fmt.Fprintf(b.out, "\r[%s%s] %s\x1b[K", strings.Repeat("#", filled), strings.Repeat("-", barWidth-filled), text)
+	case now.Sub(b.lastLine) >= meterLineInterval:
+		b.lastLine = now
+		fmt.Fprintln(b.out, text)
 	}
 }
 
 // clear removes the bar from a terminal.
-func (m *progressBar) clear() {
-	if m.terminal {
-		fmt.Fprint(m.out, "\r\x1b[K")
+func (b *progressBar) clear() {
+	if b.terminal {
+		fmt.Fprint(b.out, "\r\x1b[K")
 	}
 }

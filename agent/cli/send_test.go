@@ -15,11 +15,11 @@ type receipts struct {
 	all []downlink.Receipt
 }
 
-func (c *receipts) Receipt(context.Context) (r downlink.Receipt, err error) {
-	if len(c.all) == 0 {
+func (rs *receipts) Receipt(context.Context) (r downlink.Receipt, err error) {
+	if len(rs.all) == 0 {
 		return r, context.DeadlineExceeded
 	}
-	r, c.all = c.all[0], c.all[1:]
+	r, rs.all = rs.all[0], rs.all[1:]
 	return r, nil
 }
 

@@ -56,16 +56,16 @@ func newVerify() *cobra.Command {
 	return c
 }
 
-func (f *verifyCommand) run(c *cobra.Command) error {
+func (v *verifyCommand) run(c *cobra.Command) error {
 	var times api.ReplayRequest
-	if err := f.times.parse(&times, time.Now()); err != nil {
+	if err := v.times.parse(&times, time.Now()); err != nil {
 		return err
 	}
-	client, err := f.upstream.kafkaClient("verify")
+	client, err := v.upstream.kafkaClient("verify")
 	if err != nil {
 		return err
 	}
-	reports := fleet.NewReader(client, f.topic, "") // of all sites, since a log may have moved to another one
+	reports := fleet.NewReader(client, v.topic, "") // of all sites, since a log may have moved to another one
 	defer reports.Close()
 	history := verify.History{}
 	if err := reports.LoadAll(c.Context(), history.Add); err != nil {
@@ -74,12 +74,12 @@ func (f *verifyCommand) run(c *cobra.Command) error {
 	view := reports.View(c.Context(), "")
 	switch {
 	case len(view.Sites) == 0:
-		return fmt.Errorf("topic %q has no status reports, which name the topics to check", f.topic)
-	case f.site != "" && !slices.ContainsFunc(view.Sites, func(s fleet.Site) bool { return s.Name == f.site }):
-		return noSuchSite(f.site)
+		return fmt.Errorf("topic %q has no status reports, which name the topics to check", v.topic)
+	case v.site != "" && !slices.ContainsFunc(view.Sites, func(s fleet.Site) bool { return s.Name == v.site }):
+		return noSuchSite(v.site)
 	}
 	bar := newProgressBar(c.ErrOrStderr())
-	result, err := verify.Run(c.Context(), verify.Config{Kafka: client, Fleet: &view, History: history, Site: f.site, Since: times.Since, Until: times.Until,
+	result, err := verify.Run(c.Context(), verify.Config{Kafka: client, Fleet: &view, History: history, Site: v.site, Since: times.Since, Until: times.Until,
 		Progress: func(read, total int64) { bar.showRecords(read, total, time.Now()) }})
 	bar.clear()
 	if err != nil {

@@ -46,39 +46,39 @@ func newUpstream(t *testing.T, partitions int32, timestamps string, opts ...kfak
 	return upstream{cluster, t}
 }
 
-func (c upstream) client(opts ...kgo.Opt) *kgo.Client {
-	c.t.Helper()
-	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(c.ListenAddrs()...), kgo.DefaultProduceTopic(topic))...)
-	await.NoError(c.t, err)
-	c.t.Cleanup(client.Close)
+func (u upstream) client(opts ...kgo.Opt) *kgo.Client {
+	u.t.Helper()
+	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(u.ListenAddrs()...), kgo.DefaultProduceTopic(topic))...)
+	await.NoError(u.t, err)
+	u.t.Cleanup(client.Close)
 	return client
 }
 
-func (c upstream) reader(config kafka.Config) *Reader {
-	c.t.Helper()
-	config.Brokers, config.ClientID = c.ListenAddrs(), "test"
+func (u upstream) reader(config kafka.Config) *Reader {
+	u.t.Helper()
+	config.Brokers, config.ClientID = u.ListenAddrs(), "test"
 	r := NewReader(config, topic, "")
-	c.t.Cleanup(r.Close)
+	u.t.Cleanup(r.Close)
 	return r
 }
 
 // produce sends the reports in one batch for each partition.
-func (c upstream) produce(client *kgo.Client, reports ...*api.Report) {
-	c.t.Helper()
+func (u upstream) produce(client *kgo.Client, reports ...*api.Report) {
+	u.t.Helper()
 	var records []*kgo.Record
 	for _, r := range reports {
 		value, err := json.Marshal(r)
-		await.NoError(c.t, err)
+		await.NoError(u.t, err)
 		records = append(records, kgo.KeyStringRecord(r.Key(), string(value)))
 	}
-	await.NoError(c.t, client.ProduceSync(await.Context(c.t), records...).FirstErr())
+	await.NoError(u.t, client.ProduceSync(await.Context(u.t), records...).FirstErr())
 }
 
 // load reads the topic up to its end, and returns the states of the gateways.
-func (c upstream) load(r *Reader) (View, []string) {
-	c.t.Helper()
-	await.NoError(c.t, r.Load(await.Context(c.t)))
-	v := r.View(c.t.Context(), "")
+func (u upstream) load(r *Reader) (View, []string) {
+	u.t.Helper()
+	await.NoError(u.t, r.Load(await.Context(u.t)))
+	v := r.View(u.t.Context(), "")
 	return v, states(v)
 }
 

@@ -29,8 +29,8 @@ func (r *Reports) WithoutDevices() webui.Source { return withoutDevices{r} }
 
 type withoutDevices struct{ *Reports }
 
-func (r withoutDevices) View(ctx context.Context, _ string) fleet.View {
-	return r.view(ctx, true)
+func (w withoutDevices) View(ctx context.Context, _ string) fleet.View {
+	return w.view(ctx, true)
 }
 
 func (r *Reports) view(ctx context.Context, hidesDevices bool) fleet.View {

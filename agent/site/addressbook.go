@@ -33,17 +33,17 @@ const (
 )
 
 // Save writes the file for the gateway that c configures. Its data directory and key file must exist.
-func (m AddressBook) Save(c *config.Config) error {
+func (b AddressBook) Save(c *config.Config) error {
 	key, err := sitekey.Load(c.Site.KeyFile)
 	if err != nil {
 		return err
 	}
-	m.Key = key.Fingerprint()
-	return m.write(c.Gateway.Data)
+	b.Key = key.Fingerprint()
+	return b.write(c.Gateway.Data)
 }
 
-func (m AddressBook) write(data string) error {
-	return atomicfile.WriteJSON(filepath.Join(data, addressBookFile), m)
+func (b AddressBook) write(data string) error {
+	return atomicfile.WriteJSON(filepath.Join(data, addressBookFile), b)
 }
 
 // loadAddressBook returns the zero value if the file is missing, is damaged, or belongs to a site with different
@@ -56,7 +56,7 @@ func loadAddressBook(data string, keys []sitekey.Key) (m AddressBook) {
 	return m
 }
 
-func (m *AddressBook) addresses() []string { return slices.Sorted(maps.Values(m.Gateways)) }
+func (b *AddressBook) addresses() []string { return slices.Sorted(maps.Values(b.Gateways)) }
 
 // Host returns the host at which other gateways reach the gateway that c configures. choice is nil if the
 // config sets the host explicitly.

@@ -26,24 +26,24 @@ func IsBridgesOnly(c *config.Config, store *segstore.Store) bool {
 }
 
 // openBacklogPolicy sets the policy with which the gateway starts.
-func (s *Core) openBacklogPolicy() {
-	policy := savedPolicy(s.store)
-	wasBuffering := slices.ContainsFunc(s.config.Streams, func(c metadata.StreamConfig) bool {
-		stored, ok := s.store.Stream(c.Name)
+func (c *Core) openBacklogPolicy() {
+	policy := savedPolicy(c.store)
+	wasBuffering := slices.ContainsFunc(c.config.Streams, func(stream metadata.StreamConfig) bool {
+		stored, ok := c.store.Stream(stream.Name)
 		return ok && stored.Drains()
 	})
 	// A bridge that returns after a pause has to be committed again.
-	if policy == metadata.BacklogWaived && (wasBuffering || !IsBridgesOnly(s.config, s.store)) {
+	if policy == metadata.BacklogWaived && (wasBuffering || !IsBridgesOnly(c.config, c.store)) {
 		policy = metadata.BacklogUndecided
 	}
-	s.backlog.Store(policy)
-	if s.cfg.SiteConfig.State().Candidate == nil { // the config can't be rolled back
-		s.decideBacklog(false)
+	c.backlog.Store(policy)
+	if c.cfg.SiteConfig.State().Candidate == nil { // the config can't be rolled back
+		c.decideBacklog(false)
 	}
 }
 
-func (s *Core) backlogPolicy() metadata.BacklogPolicy {
-	return s.backlog.Load().(metadata.BacklogPolicy)
+func (c *Core) backlogPolicy() metadata.BacklogPolicy {
+	return c.backlog.Load().(metadata.BacklogPolicy)
 }
 
 // UpdateBacklogPolicy must be called every few seconds, except while the config may be rolled back. Until it admits
@@ -52,44 +52,44 @@ func (s *ReplicatedSite) UpdateBacklogPolicy(admitsClients bool) {
 	s.updateBacklogPolicy(admitsClients)
 }
 
-func (s *Core) updateBacklogPolicy(admitsClients bool) {
-	hasHadNoBridge := savedPolicy(s.store) == metadata.BacklogUndecided && !IsBridgesOnly(s.config, s.store)
-	protectsOwn := hasHadNoBridge && admitsClients && s.hasExcessBacklog()
-	inherits := membersWith(s.Image(), metadata.BacklogKept) > 0 // the policy has to outlive the disks that have it
-	s.decideBacklog(protectsOwn || inherits)
+func (c *Core) updateBacklogPolicy(admitsClients bool) {
+	hasHadNoBridge := savedPolicy(c.store) == metadata.BacklogUndecided && !IsBridgesOnly(c.config, c.store)
+	protectsOwn := hasHadNoBridge && admitsClients && c.hasExcessBacklog()
+	inherits := membersWith(c.Image(), metadata.BacklogKept) > 0 // the policy has to outlive the disks that have it
+	c.decideBacklog(protectsOwn || inherits)
 }
 
 // decideBacklog sets and saves the policy for a committed config.
-func (s *Core) decideBacklog(mustKeep bool) {
+func (c *Core) decideBacklog(mustKeep bool) {
 	var policy metadata.BacklogPolicy
 	switch {
-	case mustKeep || s.config.Uplink.Upstream() != config.UpstreamNone:
+	case mustKeep || c.config.Uplink.Upstream() != config.UpstreamNone:
 		policy = metadata.BacklogKept
-	case IsBridgesOnly(s.config, s.store):
+	case IsBridgesOnly(c.config, c.store):
 		policy = metadata.BacklogWaived
 	default:
 		return
 	}
-	s.backlog.Store(policy)
-	if policy == savedPolicy(s.store) {
+	c.backlog.Store(policy)
+	if policy == savedPolicy(c.store) {
 		return
 	}
 	if policy == metadata.BacklogWaived {
-		s.log.Info("with a bridge and no upstream, this gateway needs no backlog")
+		c.log.Info("with a bridge and no upstream, this gateway needs no backlog")
 	}
-	s.store.State().Put(backlogKey, []byte(policy))
-	if err := s.store.State().Sync(backlogKey); err != nil { // an idle gateway has no next commit to carry it
-		s.log.Warn("the backlog policy can't be saved yet", incident.TaskFailed.Attr(), "error", err)
+	c.store.State().Put(backlogKey, []byte(policy))
+	if err := c.store.State().Sync(backlogKey); err != nil { // an idle gateway has no next commit to carry it
+		c.log.Warn("the backlog policy can't be saved yet", incident.TaskFailed.Attr(), "error", err)
 	}
 }
 
 // hasExcessBacklog reports whether waiving the backlog would delete records at once, or soon for lack of space.
-func (s *Core) hasExcessBacklog() bool {
-	if s.cfg.DiskQuota.IsLow() {
+func (c *Core) hasExcessBacklog() bool {
+	if c.cfg.DiskQuota.IsLow() {
 		return true
 	}
-	return slices.ContainsFunc(s.store.Logs(), func(log *segstore.Log) bool {
-		_, isDeclared := s.config.Stream(log.Partition().Stream)
+	return slices.ContainsFunc(c.store.Logs(), func(log *segstore.Log) bool {
+		_, isDeclared := c.config.Stream(log.Partition().Stream)
 		return isDeclared && log.BacklogExceedsRetention()
 	})
 }
@@ -104,10 +104,10 @@ func membersWith(image *metadata.Image, policy metadata.BacklogPolicy) (n int) {
 }
 
 // needsBacklog reports whether records have to be kept for an upstream.
-func (s *Core) needsBacklog() bool {
-	if s.backlogPolicy() != metadata.BacklogWaived {
+func (c *Core) needsBacklog() bool {
+	if c.backlogPolicy() != metadata.BacklogWaived {
 		return true
 	}
-	image := s.Image()
+	image := c.Image()
 	return membersWith(image, metadata.BacklogWaived) < len(image.Members)
 }

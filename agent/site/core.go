@@ -47,39 +47,39 @@ func newCore(c Config) *Core {
 
 // openReplicas creates the replica manager and the logs that readers use. The caller sets the fields of r
 // that concern other gateways.
-func (s *Core) openReplicas(r replica.Config) {
-	r.Store = s.store
-	r.Controller = s.Quorum
-	r.EffectiveConfig = s.EffectiveConfig
-	r.Logger = s.log
-	s.Replicas = replica.NewManager(r)
-	s.Logs = sitelog.New(sitelog.Config{Replicas: s.Replicas, Peers: r.Peers, Logger: s.log})
+func (c *Core) openReplicas(r replica.Config) {
+	r.Store = c.store
+	r.Controller = c.Quorum
+	r.EffectiveConfig = c.EffectiveConfig
+	r.Logger = c.log
+	c.Replicas = replica.NewManager(r)
+	c.Logs = sitelog.New(sitelog.Config{Replicas: c.Replicas, Peers: r.Peers, Logger: c.log})
 }
 
 // Agreed returns the metadata that the quorum has agreed on since this process started. Unlike Image, it
 // never falls back to the metadata from the last shutdown.
-func (s *Core) Agreed() *metadata.Image { return s.Quorum.Image() }
+func (c *Core) Agreed() *metadata.Image { return c.Quorum.Image() }
 
 // Image returns the site's latest known metadata. After a start without a majority, that is the metadata from
 // the last shutdown.
-func (s *Core) Image() *metadata.Image {
-	if i := s.Quorum.Image(); i.Index >= s.lastStop.Index {
+func (c *Core) Image() *metadata.Image {
+	if i := c.Quorum.Image(); i.Index >= c.lastStop.Index {
 		return i
 	}
-	return s.lastStop
+	return c.lastStop
 }
 
 // Stream returns the site's configuration of a stream, with this gateway's retention.
-func (s *Core) Stream(name string) (metadata.StreamConfig, bool) {
-	if st := s.Image().Streams[name]; st != nil {
-		return s.EffectiveConfig(st.Config), true
+func (c *Core) Stream(name string) (metadata.StreamConfig, bool) {
+	if st := c.Image().Streams[name]; st != nil {
+		return c.EffectiveConfig(st.Config), true
 	}
 	return metadata.StreamConfig{}, false
 }
 
 // Streams returns the site's streams, sorted by name.
-func (s *Core) Streams() (all []metadata.StreamConfig) {
-	for _, st := range s.Image().Streams {
+func (c *Core) Streams() (all []metadata.StreamConfig) {
+	for _, st := range c.Image().Streams {
 		all = append(all, st.Config)
 	}
 	slices.SortFunc(all, func(a, b metadata.StreamConfig) int { return cmp.Compare(a.Name, b.Name) })
@@ -90,63 +90,63 @@ func (s *Core) Streams() (all []metadata.StreamConfig) {
 // deleted only if both the site's options and the local config allow it. Otherwise someone who steals a disk
 // could delete records that are not upstream yet, because any gateway can change the site's options. If the
 // local config does not have the stream, the options from before the change are used instead.
-func (s *Core) EffectiveConfig(c metadata.StreamConfig) metadata.StreamConfig {
-	own, ok := s.config.Stream(c.Name)
-	isOnlyBridged := ok && !s.needsBacklog()
+func (c *Core) EffectiveConfig(stream metadata.StreamConfig) metadata.StreamConfig {
+	own, ok := c.config.Stream(stream.Name)
+	isOnlyBridged := ok && !c.needsBacklog()
 	if !ok {
-		own, ok = s.store.Stream(c.Name)
+		own, ok = c.store.Stream(stream.Name)
 	}
-	if !ok || metadata.IsReserved(c.Name) {
-		return c
+	if !ok || metadata.IsReserved(stream.Name) {
+		return stream
 	}
-	c.Topic = own.Topic // the site gets a new topic only after the health check, which has to try it
-	c = c.Safest(own)
+	stream.Topic = own.Topic // the site gets a new topic only after the health check, which has to try it
+	stream = stream.Safest(own)
 	if isOnlyBridged {
-		c.SiteOnly = true
+		stream.SiteOnly = true
 	}
-	return c
+	return stream
 }
 
 // IsAvailable implements mqtt.Site.
-func (s *Core) IsAvailable(p metadata.PartitionID) bool {
-	c, ok := s.Stream(p.Stream)
-	return !ok || s.Forward.CheckAvailable(p, c.Acks) == nil
+func (c *Core) IsAvailable(p metadata.PartitionID) bool {
+	stream, ok := c.Stream(p.Stream)
+	return !ok || c.Forward.CheckAvailable(p, stream.Acks) == nil
 }
 
 // applyToReplicas applies the metadata to the replicas. If a replica can't be stored locally, it records the
 // error and logs it once.
-func (s *Core) applyToReplicas(image *metadata.Image) {
-	err := s.Replicas.Apply(image)
+func (c *Core) applyToReplicas(image *metadata.Image) {
+	err := c.Replicas.Apply(image)
 	reason := ""
 	if err != nil {
 		reason = err.Error()
 	}
-	if s.replicaError.Swap(reason) != reason && err != nil {
-		s.log.Error("a replica can't be stored here", "error", err)
+	if c.replicaError.Swap(reason) != reason && err != nil {
+		c.log.Error("a replica can't be stored here", "error", err)
 	}
 }
 
 // lastReplicaError returns the reason that a replica can't be stored or opened locally, or "" if there is no such
 // replica.
-func (s *Core) lastReplicaError() string { return s.replicaError.Load().(string) }
+func (c *Core) lastReplicaError() string { return c.replicaError.Load().(string) }
 
 // OpenLog returns a partition's log for subscribers, which reads from another gateway if there is no local
 // replica. segstore.ErrUnknownStream is permanent: a subscription never looks for that partition again.
-func (s *Core) OpenLog(p metadata.PartitionID) (fanout.Log, error) {
-	log, err := s.Logs.Open(p)
+func (c *Core) OpenLog(p metadata.PartitionID) (fanout.Log, error) {
+	log, err := c.Logs.Open(p)
 	// Routes learn about a new stream before the replicas do.
-	if errors.Is(err, segstore.ErrUnknownStream) && s.Image().Partition(p) != nil {
+	if errors.Is(err, segstore.ErrUnknownStream) && c.Image().Partition(p) != nil {
 		err = fmt.Errorf("%s is not open yet: %w", p, replica.ErrUnreachable)
 	}
 	return log, err
 }
 
 // propose proposes a change to the metadata, and waits until it is applied.
-func (s *Core) propose(ctx context.Context, change metadata.Change) (metadata.Result, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.cfg.ProposeTimeout)
+func (c *Core) propose(ctx context.Context, change metadata.Change) (metadata.Result, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.ProposeTimeout)
 	defer cancel()
 	change.At = time.Now().UnixMilli()
-	r, err := s.Quorum.Propose(ctx, change)
+	r, err := c.Quorum.Propose(ctx, change)
 	if err != nil {
 		return r, err
 	}

@@ -31,13 +31,13 @@ type Partitions struct {
 
 // Describe adds replicas, waiting records and the site's losses to d, which must already contain the streams
 // and the site's members.
-func (s *Partitions) Describe(d *api.Document, image *metadata.Image, waiting []forward.PartitionStatus) {
+func (ps *Partitions) Describe(d *api.Document, image *metadata.Image, waiting []forward.PartitionStatus) {
 	describeUnacked(d, waiting, image)
-	s.describePartitions(d, image)
+	ps.describePartitions(d, image)
 	for i := range d.Site.Members {
 		d.Site.Members[i].Unreplicated = image.Members[d.Site.Members[i].ID].Unreplicated
 	}
-	isInStorage := func(l metadata.Loss) bool { return l.Store == diskID(s.Store) && l.Cause != metadata.LossRolledBack }
+	isInStorage := func(l metadata.Loss) bool { return l.Store == diskID(ps.Store) && l.Cause != metadata.LossRolledBack }
 	d.Site.Losses = slices.DeleteFunc(slices.Clone(image.Losses), isInStorage)
 }
 
@@ -84,18 +84,18 @@ func unackedReason(p *forward.PartitionStatus, image *metadata.Image, site *api.
 }
 
 // describePartitions adds the replicas of each partition.
-func (s *Partitions) describePartitions(d *api.Document, image *metadata.Image) {
+func (ps *Partitions) describePartitions(d *api.Document, image *metadata.Image) {
 	views := map[metadata.PartitionID]replica.View{}
-	for _, v := range s.Replicas.Views() {
+	for _, v := range ps.Replicas.Views() {
 		views[v.Partition] = v
 	}
 	for stream, p := range d.Partitions() {
 		id := stream.ID(p)
 		adopted := metadata.IsAdopted(stream.Name) && image.Partition(id) != nil
 		if stream.Origin != "" && !adopted {
-			c, _ := s.Store.Stream(stream.Name)
-			p.Replication = s.orphanReplication()
-			p.WantedCopies = controller.Replicas(c, max(len(image.Members), s.Expect))
+			c, _ := ps.Store.Stream(stream.Name)
+			p.Replication = ps.orphanReplication()
+			p.WantedCopies = controller.Replicas(c, max(len(image.Members), ps.Expect))
 			continue
 		}
 		if state := image.Partition(id); state != nil {
@@ -112,17 +112,17 @@ func (s *Partitions) describePartitions(d *api.Document, image *metadata.Image) 
 			p.Paused = true
 		}
 		if v, ok := views[id]; ok {
-			s.describeView(p, &v, image)
+			ps.describeView(p, &v, image)
 			p.Reason = cmp.Or(v.Broken, p.Reason)
 		}
 	}
 }
 
 // orphanReplication describes an orphaned partition, whose only replica is on this gateway.
-func (s *Partitions) orphanReplication() api.Replication {
-	name := s.Gateway
+func (ps *Partitions) orphanReplication() api.Replication {
+	name := ps.Gateway
 	r := api.Replication{Role: api.RoleLeader, Leader: name, Replicas: []string{name}, ISR: []string{name}, MinInsync: 1}
-	if s.HasUplink {
+	if ps.HasUplink {
 		r.Drainer = name
 	}
 	return r
@@ -160,7 +160,7 @@ func awaitedLast(p *metadata.PartitionState, image *metadata.Image) string {
 }
 
 // describeView adds the state of this gateway's replica.
-func (s *Partitions) describeView(p *api.Partition, v *replica.View, image *metadata.Image) {
+func (ps *Partitions) describeView(p *api.Partition, v *replica.View, image *metadata.Image) {
 	r := &p.Replication
 	if v.Role != replica.RoleIdle {
 		r.Role = v.Role.String()
@@ -178,7 +178,7 @@ func (s *Partitions) describeView(p *api.Partition, v *replica.View, image *meta
 			one.LagIsBound = false
 		}
 		if f.CaughtUp > 0 {
-			one.CaughtUp = max(0, s.Replicas.Since(f.CaughtUp).Seconds())
+			one.CaughtUp = max(0, ps.Replicas.Since(f.CaughtUp).Seconds())
 		}
 		r.Followers = append(r.Followers, one)
 	}

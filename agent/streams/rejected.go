@@ -32,17 +32,17 @@ func NewRejected(store *segstore.Store, records *ingest.Accumulator) *Rejected {
 }
 
 // Append implements mqtt.RejectedLog.
-func (l *Rejected) Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
-	if err := l.ensureStream(); err != nil {
+func (r *Rejected) Append(ctx context.Context, p metadata.PartitionID, rec *batch.Record, c ingest.Completion, seq uint64) error {
+	if err := r.ensureStream(); err != nil {
 		return err
 	}
-	return l.records.Append(ctx, p, r, c, seq)
+	return r.records.Append(ctx, p, rec, c, seq)
 }
 
-func (l *Rejected) ensureStream() error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.created {
+func (r *Rejected) ensureStream() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.created {
 		return nil
 	}
 	c := metadata.DefaultStreamConfig(metadata.RejectedStream)
@@ -52,10 +52,10 @@ func (l *Rejected) ensureStream() error {
 	c.DropUndrained = true
 	c.RetentionTime = 90 * 24 * time.Hour
 	c.RetentionBytes = RejectedBytes
-	err := l.store.PutStream(c)
+	err := r.store.PutStream(c)
 	switch {
 	case err == nil:
-		l.created = true
+		r.created = true
 		return nil
 	case errors.Is(err, segstore.ErrFull), errors.Is(err, segstore.ErrFailed), errors.Is(err, segstore.ErrClosed):
 		return fmt.Errorf("%w: %w", ingest.ErrUnavailable, err)
@@ -64,8 +64,8 @@ func (l *Rejected) ensureStream() error {
 }
 
 // Count returns the number of messages in the stream.
-func (l *Rejected) Count() int64 {
-	log := l.store.Log(metadata.PartitionID{Stream: metadata.RejectedStream})
+func (r *Rejected) Count() int64 {
+	log := r.store.Log(metadata.PartitionID{Stream: metadata.RejectedStream})
 	if log == nil {
 		return 0
 	}

@@ -27,7 +27,7 @@ func forCheck(c *config.Config) *Upstream {
 	return &Upstream{config: c, cfg: Config{InstanceID: instanceID, Credentials: new(certs.CredentialSet)}, log: slog.New(slog.DiscardHandler)}
 }
 
-func (o *Upstream) isCheck() bool { return o.store == nil }
+func (u *Upstream) isCheck() bool { return u.store == nil }
 
 // Check returns an error if the uplink's templates, certificates or password files can't be used.
 func Check(c *config.Config) error {
@@ -85,9 +85,9 @@ const newTopicsTimeout = 10 * time.Second
 // CheckNewTopics returns an error if the config next starts to use a Kafka topic that is known to be unusable;
 // see [kafkasink.Sink.CheckTopic]. It asks over the running uplink, so it knows nothing if next changes the brokers
 // or the credentials.
-func (o *Upstream) CheckNewTopics(ctx context.Context, next *config.Config) error {
-	sink, isKafka := o.sink.(*kafkasink.Sink)
-	now, then := &o.config.Uplink.Kafka, &next.Uplink.Kafka
+func (u *Upstream) CheckNewTopics(ctx context.Context, next *config.Config) error {
+	sink, isKafka := u.sink.(*kafkasink.Sink)
+	now, then := &u.config.Uplink.Kafka, &next.Uplink.Kafka
 	sameUser := now.SASL.User == then.SASL.User && filepath.Base(now.TLS.CertFile) == filepath.Base(then.TLS.CertFile)
 	if !isKafka || !slices.Equal(now.Brokers, then.Brokers) || !sameUser {
 		return nil
@@ -95,11 +95,11 @@ func (o *Upstream) CheckNewTopics(ctx context.Context, next *config.Config) erro
 	ctx, cancel := context.WithTimeout(ctx, newTopicsTimeout)
 	defer cancel()
 	for _, s := range next.Streams {
-		was, declared := o.config.Stream(s.Name)
+		was, declared := u.config.Stream(s.Name)
 		topic := next.TopicOf(s)
 		routesHere := func(r record.Route) bool { return r.Stream == s.Name }
-		newlyRouted := slices.ContainsFunc(next.MQTT.Routes, routesHere) && !slices.ContainsFunc(o.config.MQTT.Routes, routesHere)
-		isNew := !declared || topic != o.config.TopicOf(was) || newlyRouted
+		newlyRouted := slices.ContainsFunc(next.MQTT.Routes, routesHere) && !slices.ContainsFunc(u.config.MQTT.Routes, routesHere)
+		isNew := !declared || topic != u.config.TopicOf(was) || newlyRouted
 		if topic == "" || !isNew {
 			continue
 		}

@@ -16,31 +16,31 @@ import (
 // deletedLettersKey is the state entry that holds api.Delivery.DeletedDeadLetters.
 const deletedLettersKey = "dlq/deleted"
 
-func (o *Upstream) deletedDeadLetters() int64 {
-	n, _ := strconv.ParseInt(string(o.store.State().Get(deletedLettersKey)), 10, 64) // 0 without an entry
+func (u *Upstream) deletedDeadLetters() int64 {
+	n, _ := strconv.ParseInt(string(u.store.State().Get(deletedLettersKey)), 10, 64) // 0 without an entry
 	return n
 }
 
 // delivery describes all logs on this gateway's disk, including those that others drain. Reports are sent at
 // different times, so a partition that changes hands could otherwise be in none of them.
-func (o *Upstream) delivery(d *api.Document, now time.Time) api.Delivery {
-	out := api.Delivery{HasDeadLetters: d.DLQ != nil, DeletedDeadLetters: o.deletedDeadLetters()}
-	out.Members = len(o.site.SharedImage().Members)
+func (u *Upstream) delivery(d *api.Document, now time.Time) api.Delivery {
+	out := api.Delivery{HasDeadLetters: d.DLQ != nil, DeletedDeadLetters: u.deletedDeadLetters()}
+	out.Members = len(u.site.SharedImage().Members)
 	upTo := now
 	bytes := 0
-	for _, log := range o.store.Logs() {
-		isDrained := o.isForUpstream(log)
+	for _, log := range u.store.Logs() {
+		isDrained := u.isForUpstream(log)
 		if log.EndOffset() == 0 || metadata.IsTable(log.Partition().Stream) {
 			continue
 		}
-		if oldest := o.oldestUndrained(log, now); isDrained && oldest.Before(upTo) {
+		if oldest := u.oldestUndrained(log, now); isDrained && oldest.Before(upTo) {
 			upTo = oldest
 		}
 		if bytes > api.MaxLedgerBytes {
 			out.MoreLogs++
 			continue
 		}
-		l, ok := o.ledger(log, d.Uplink.ClusterID)
+		l, ok := u.ledger(log, d.Uplink.ClusterID)
 		if !ok || (!isDrained && len(l.Destinations) == 0) {
 			continue
 		}
@@ -68,12 +68,12 @@ func keepRestOnSite(l *status.Ledger, end int64) {
 
 // oldestUndrained returns the time of a log's first undrained record, now if there is none, or zero if that time is
 // unknown. Records above the high watermark count too, since the leader may have acknowledged them.
-func (o *Upstream) oldestUndrained(log *segstore.Log, now time.Time) time.Time {
+func (u *Upstream) oldestUndrained(log *segstore.Log, now time.Time) time.Time {
 	first := max(log.StartOffset(), log.Released())
 	if first >= log.EndOffset() {
 		return now
 	}
-	at := o.recordTime(log, first)
+	at := u.recordTime(log, first)
 	if at.Sub(now) > api.MaxClockError {
 		return time.Time{}
 	}
@@ -84,37 +84,37 @@ func (o *Upstream) oldestUndrained(log *segstore.Log, now time.Time) time.Time {
 //
 // The drained offset must agree with the omissions, so it is not the released offset: that passes dropped records
 // before the drain has noted them.
-func (o *Upstream) ledger(log *segstore.Log, cluster string) (status.Ledger, bool) {
+func (u *Upstream) ledger(log *segstore.Log, cluster string) (status.Ledger, bool) {
 	p := log.Partition()
 	drained := int64(0)
 	isDrainer := false
-	if o.Drain != nil {
-		drained, isDrainer = o.Drain.Cursor(p)
+	if u.Drain != nil {
+		drained, isDrainer = u.Drain.Cursor(p)
 	}
 	var checkpoint []byte
 	if isDrainer {
-		checkpoint = o.Cursors.Get(drain.StateKey(p))
+		checkpoint = u.Cursors.Get(drain.StateKey(p))
 	} else {
-		checkpoint = o.store.State().Get(drain.StateKey(p)) // see SaveCursors
+		checkpoint = u.store.State().Get(drain.StateKey(p)) // see SaveCursors
 		drained, _ = drain.DrainedOffset(checkpoint, log)   // drain.Ledger fails likewise
 	}
 	l, ok := drain.Ledger(checkpoint, log, max(0, drained))
 	l.Orphaned = metadata.IsOrphan(p.Stream)
 	l.Stale = !isDrainer && log.Released() > l.Drained
-	l.Last = o.timeBefore(log, l.Drained)
+	l.Last = u.timeBefore(log, l.Drained)
 	l.Destinations = slices.DeleteFunc(l.Destinations, func(d status.Destination) bool { return cluster != "" && d.Cluster != cluster })
-	if n := len(l.Destinations); n > 0 && o.Retirer.IsUndeclaredHere(p.Stream) {
+	if n := len(l.Destinations); n > 0 && u.Retirer.IsUndeclaredHere(p.Stream) {
 		l.Destinations[n-1].To = log.EndOffset() // its topic may be deleted now
 	}
 	return l, ok
 }
 
 // timeBefore returns status.Ledger.Last for a drained offset.
-func (o *Upstream) timeBefore(log *segstore.Log, offset int64) time.Time {
+func (u *Upstream) timeBefore(log *segstore.Log, offset int64) time.Time {
 	if deleted, ok := log.DeletedBefore(); ok && offset == log.StartOffset() {
 		return deleted.UTC().Truncate(time.Millisecond)
 	}
-	stored := o.lastDrained.get(log.Partition(), offset, func() time.Time {
+	stored := u.lastDrained.get(log.Partition(), offset, func() time.Time {
 		if age, ok := log.Age(offset - 1); ok {
 			return time.Now().Add(-age)
 		}

@@ -62,15 +62,15 @@ func openDLQ(journal segstore.Config) *dlq {
 	return q
 }
 
-// open opens or creates the store, unless it is already open. The caller must hold q.mu.
-func (q *dlq) open() error {
-	if q.store != nil {
+// open opens or creates the store, unless it is already open. The caller must hold dq.mu.
+func (dq *dlq) open() error {
+	if dq.store != nil {
 		return nil
 	}
-	if q.closed {
+	if dq.closed {
 		return segstore.ErrClosed
 	}
-	store, err := segstore.Open(q.cfg)
+	store, err := segstore.Open(dq.cfg)
 	if err != nil {
 		return err
 	}
@@ -80,48 +80,48 @@ func (q *dlq) open() error {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { _ = store.Run(ctx) }) // returns when ctx is canceled
-	q.store = store
-	q.stop = func() { cancel(); running.Wait() }
+	dq.store = store
+	dq.stop = func() { cancel(); running.Wait() }
 	return nil
 }
 
 // checkOpen returns an error if the queue could not be opened and still can't be. Such a queue may contain
 // records.
-func (q *dlq) checkOpen() error {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.failure == nil {
+func (dq *dlq) checkOpen() error {
+	dq.mu.Lock()
+	defer dq.mu.Unlock()
+	if dq.failure == nil {
 		return nil
 	}
-	if q.failure = q.open(); q.failure != nil {
-		return fault.Conflict.Errorf("the dead-letter queue can't be opened: %w; to discard its records, delete %s", q.failure, q.cfg.Dir)
+	if dq.failure = dq.open(); dq.failure != nil {
+		return fault.Conflict.Errorf("the dead-letter queue can't be opened: %w; to discard its records, delete %s", dq.failure, dq.cfg.Dir)
 	}
 	return nil
 }
 
-func (q *dlq) close() error {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.closed = true
-	if q.store == nil {
+func (dq *dlq) close() error {
+	dq.mu.Lock()
+	defer dq.mu.Unlock()
+	dq.closed = true
+	if dq.store == nil {
 		return nil
 	}
-	q.stop()
-	return q.store.Close()
+	dq.stop()
+	return dq.store.Close()
 }
 
 // Add implements drain.DLQ.
-func (q *dlq) Add(p drain.DeadLetter) error {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.failure = q.open(); q.failure != nil {
-		return q.failure
+func (dq *dlq) Add(p drain.DeadLetter) error {
+	dq.mu.Lock()
+	defer dq.mu.Unlock()
+	if dq.failure = dq.open(); dq.failure != nil {
+		return dq.failure
 	}
 	h, damage := batch.Verify(p.Batch)
 	if damage == nil {
 		damage = h.CheckProduced()
 	}
-	set, err := q.setFor(originPartition(p.Partition), damage != nil)
+	set, err := dq.setFor(originPartition(p.Partition), damage != nil)
 	if err != nil {
 		return err
 	}
@@ -130,13 +130,13 @@ func (q *dlq) Add(p drain.DeadLetter) error {
 		return nil
 	}
 	if !n.Retry { // a retry frees more space than its newly rejected records use
-		if err := q.checkSpace(len(p.Batch)); err != nil {
+		if err := dq.checkSpace(len(p.Batch)); err != nil {
 			return err
 		}
 	}
 	entries, err := set.entriesFor(n, slices.Clone(p.Batch))
 	if err == nil {
-		_, err = q.store.Commit(entries...)
+		_, err = dq.store.Commit(entries...)
 	}
 	return err
 }
@@ -147,9 +147,9 @@ func originPartition(p metadata.PartitionID) metadata.PartitionID {
 }
 
 // checkSpace returns an error if the queue has no space for another batch of this size.
-func (q *dlq) checkSpace(size int) error {
+func (dq *dlq) checkSpace(size int) error {
 	var bytes, batches int64
-	for _, s := range q.sets() {
+	for _, s := range dq.sets() {
 		bytes += s.records.Bytes()
 		batches += s.notes.EndOffset()
 	}
@@ -160,54 +160,54 @@ func (q *dlq) checkSpace(size int) error {
 		human.Plural(batches, "rejection"), human.Bytes(bytes), human.Count(maxDLQBatches), human.Bytes(maxDLQBytes), metadata.DLQStream)
 }
 
-// sets returns all sets. The caller must hold q.mu.
-func (q *dlq) sets() (all []*rejectedSet) {
-	if q.store == nil {
+// sets returns all sets. The caller must hold dq.mu.
+func (dq *dlq) sets() (all []*rejectedSet) {
+	if dq.store == nil {
 		return nil
 	}
-	for _, c := range q.store.Streams() {
-		if s := findSet(q.store, c.Name); s != nil {
+	for _, c := range dq.store.Streams() {
+		if s := findSet(dq.store, c.Name); s != nil {
 			all = append(all, s)
 		}
 	}
 	return all
 }
 
-// currentSets is like sets, but acquires q.mu itself.
-func (q *dlq) currentSets() []*rejectedSet {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return q.sets()
+// currentSets is like sets, but acquires dq.mu itself.
+func (dq *dlq) currentSets() []*rejectedSet {
+	dq.mu.Lock()
+	defer dq.mu.Unlock()
+	return dq.sets()
 }
 
 // setFor returns the rejectedSet of a partition, and creates it if necessary. Damaged batches have a set of their own.
-func (q *dlq) setFor(p metadata.PartitionID, damaged bool) (*rejectedSet, error) {
+func (dq *dlq) setFor(p metadata.PartitionID, damaged bool) (*rejectedSet, error) {
 	c := metadata.DefaultStreamConfig(setName(p, damaged))
 	c.Partitions = 2
 	c.RetentionTime = 0
-	if err := q.store.PutStream(c); err != nil {
+	if err := dq.store.PutStream(c); err != nil {
 		return nil, err
 	}
-	return findSet(q.store, c.Name), nil
+	return findSet(dq.store, c.Name), nil
 }
 
-// remove deletes a set and its records. The caller must hold q.mu.
-func (q *dlq) remove(s *rejectedSet) error {
+// remove deletes a set and its records. The caller must hold dq.mu.
+func (dq *dlq) remove(s *rejectedSet) error {
 	for _, log := range []*segstore.Log{s.records, s.notes} {
-		if _, err := q.store.Commit(segstore.Entry{Log: log, Reset: true, Offset: log.EndOffset()}); err != nil {
+		if _, err := dq.store.Commit(segstore.Entry{Log: log, Reset: true, Offset: log.EndOffset()}); err != nil {
 			return err
 		}
 	}
-	return q.store.Remove(s.name)
+	return dq.store.Remove(s.name)
 }
 
 // discard deletes all records and returns their number. It deletes nothing if there are more than limit. If
 // dryRun is set, it only counts them. Otherwise the caller must first remove every set from the drain,
 // because their logs are deleted.
-func (q *dlq) discard(limit int64, dryRun bool) (records int64, err error) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	sets := q.sets()
+func (dq *dlq) discard(limit int64, dryRun bool) (records int64, err error) {
+	dq.mu.Lock()
+	defer dq.mu.Unlock()
+	sets := dq.sets()
 	for _, s := range sets {
 		records += s.count()
 	}
@@ -218,7 +218,7 @@ func (q *dlq) discard(limit int64, dryRun bool) (records int64, err error) {
 		return 0, fault.Conflict.Errorf("the dead-letter queue has %s now: none were deleted; repeat the command", human.Plural(records, "record"))
 	}
 	for _, s := range sets {
-		err = errors.Join(err, q.remove(s))
+		err = errors.Join(err, dq.remove(s))
 	}
 	return records, err
 }
@@ -226,17 +226,17 @@ func (q *dlq) discard(limit int64, dryRun bool) (records int64, err error) {
 // removeUndrained removes a partition's last batches from the queue if the drain is going to resend them from
 // log. That happens if power failed after a batch was added but before the cursor in state moved past it. The
 // upstream may accept the batch this time, and a retry would then duplicate it.
-func (q *dlq) removeUndrained(log drain.Log, state drain.State) error {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.store == nil {
+func (dq *dlq) removeUndrained(log drain.Log, state drain.State) error {
+	dq.mu.Lock()
+	defer dq.mu.Unlock()
+	if dq.store == nil {
 		return nil
 	}
-	s := findSet(q.store, setName(originPartition(log.Partition()), false))
+	s := findSet(dq.store, setName(originPartition(log.Partition()), false))
 	if s == nil {
 		return nil
 	}
-	d := drain.New(drain.Config{State: state, Logger: q.cfg.Logger})
+	d := drain.New(drain.Config{State: state, Logger: dq.cfg.Logger})
 	if err := d.Add(log, drain.ProducerSession{Epoch: drain.EpochStored}); err != nil {
 		return err
 	}
@@ -253,7 +253,7 @@ func (q *dlq) removeUndrained(log drain.Log, state drain.State) error {
 		if !fromThisLog {
 			return nil
 		}
-		if _, err := q.store.Commit(segstore.Entry{Log: s.records, Truncate: true, Offset: n.First}); err != nil {
+		if _, err := dq.store.Commit(segstore.Entry{Log: s.records, Truncate: true, Offset: n.First}); err != nil {
 			return err
 		}
 	}

@@ -17,9 +17,9 @@ import (
 )
 
 // partitions returns the number of dead letters for each partition.
-func (q *dlq) partitions() map[metadata.PartitionID]int64 {
+func (dq *dlq) partitions() map[metadata.PartitionID]int64 {
 	records := map[metadata.PartitionID]int64{}
-	for _, s := range q.currentSets() {
+	for _, s := range dq.currentSets() {
 		if n := s.count(); n > 0 {
 			records[s.origin] += n
 		}
@@ -29,18 +29,18 @@ func (q *dlq) partitions() map[metadata.PartitionID]int64 {
 
 // status describes the dead letters, given the partitions that the drain is running. It returns nil if the
 // queue is empty and healthy.
-func (q *dlq) status(running []status.PartitionDrain) *api.DLQ {
-	q.mu.Lock()
-	defer q.mu.Unlock()
+func (dq *dlq) status(running []status.PartitionDrain) *api.DLQ {
+	dq.mu.Lock()
+	defer dq.mu.Unlock()
 	out := &api.DLQ{Streams: map[string]int64{}}
-	if q.failure != nil { // failed writes are reported by the drain
-		out.Problem = q.failure.Error()
+	if dq.failure != nil { // failed writes are reported by the drain
+		out.Problem = dq.failure.Error()
 	}
-	for _, s := range q.sets() {
+	for _, s := range dq.sets() {
 		records := s.count()
 		if s.retrying {
 			r := api.Retry{Partition: s.origin.String(), Records: records, State: status.DrainWaiting}
-			id := q.retryLog(s).id
+			id := dq.retryLog(s).id
 			if i := slices.IndexFunc(running, func(p status.PartitionDrain) bool { return p.Partition == id }); i >= 0 {
 				r.State = running[i].State
 				r.Error = running[i].Reason
@@ -80,13 +80,13 @@ func (s *rejectedSet) addReasons(out *api.DLQ) {
 }
 
 // losses returns the dead letters that were lost on disk.
-func (q *dlq) losses() []segstore.Loss {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.store == nil {
+func (dq *dlq) losses() []segstore.Loss {
+	dq.mu.Lock()
+	defer dq.mu.Unlock()
+	if dq.store == nil {
 		return nil
 	}
-	all := slices.DeleteFunc(q.store.Losses(), func(l segstore.Loss) bool { return l.Partition != 0 }) // partition 1 holds notes, not records
+	all := slices.DeleteFunc(dq.store.Losses(), func(l segstore.Loss) bool { return l.Partition != 0 }) // partition 1 holds notes, not records
 	for i := range all {
 		all[i].Stream = metadata.DLQStream
 	}
@@ -94,23 +94,23 @@ func (q *dlq) losses() []segstore.Loss {
 }
 
 // dismissLosses dismisses what losses returns.
-func (q *dlq) dismissLosses() error {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.store == nil {
+func (dq *dlq) dismissLosses() error {
+	dq.mu.Lock()
+	defer dq.mu.Unlock()
+	if dq.store == nil {
 		return nil
 	}
-	return q.store.DismissLosses()
+	return dq.store.DismissLosses()
 }
 
 // describeDLQ adds the dead letters and the progress of their retries to the status.
-func (o *Upstream) describeDLQ(d *api.Document) {
-	here := o.dlq.partitions()
+func (u *Upstream) describeDLQ(d *api.Document) {
+	here := u.dlq.partitions()
 	var running []status.PartitionDrain
-	if o.Drain != nil && len(here) > 0 {
-		running = o.Drain.Status().Partitions
+	if u.Drain != nil && len(here) > 0 {
+		running = u.Drain.Status().Partitions
 	}
-	d.DLQ = o.dlq.status(running)
+	d.DLQ = u.dlq.status(running)
 	for s, p := range d.Partitions() {
 		if s.Origin == "" {
 			p.InDLQ = here[s.ID(p)]
@@ -124,8 +124,8 @@ func (o *Upstream) describeDLQ(d *api.Document) {
 const dlqPollInterval = 500 * time.Millisecond
 
 // TailDLQ emits the dead letters that q selects. It ignores q.Since, q.Last and q.Limit.
-func (o *Upstream) TailDLQ(ctx context.Context, q api.TailQuery, emit tail.Emit) error {
-	from := o.dlq
+func (u *Upstream) TailDLQ(ctx context.Context, q api.TailQuery, emit tail.Emit) error {
+	from := u.dlq
 	if err := from.checkOpen(); err != nil {
 		return err
 	}

@@ -75,10 +75,10 @@ func deadLettered(t *testing.T, from *dlq) (lines []string) {
 	return lines
 }
 
-func (q *dlq) mustAdd(t *testing.T, all ...drain.DeadLetter) {
+func (dq *dlq) mustAdd(t *testing.T, all ...drain.DeadLetter) {
 	t.Helper()
 	for _, p := range all {
-		if err := q.Add(p); err != nil {
+		if err := dq.Add(p); err != nil {
 			t.Fatal(err)
 		}
 	}

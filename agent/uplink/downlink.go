@@ -17,17 +17,17 @@ const commandWait, proxiedCommandWait = 145 * time.Second, 50 * time.Second
 
 // CommandSource returns a reader for commands from upstream, or nil if there is no [downlink] section. It
 // does not connect yet.
-func (o *Upstream) CommandSource() (downlink.Source, error) {
-	site := o.config.Gateway.Site
-	topic := o.config.Downlink.TopicOf(site)
-	sink, isKafka := o.sink.(*kafkasink.Sink)
+func (u *Upstream) CommandSource() (downlink.Source, error) {
+	site := u.config.Gateway.Site
+	topic := u.config.Downlink.TopicOf(site)
+	sink, isKafka := u.sink.(*kafkasink.Sink)
 	if topic == "" || !isKafka {
 		return nil, nil
 	}
-	c, err := o.kafkaConfig()
-	source := &kafkasource.Source{Client: sink.Client(), ClientConfig: c.Client, Topic: topic, Group: commandGroup(site), SiteID: o.siteID, Fallbacks: sink.Fallbacks(),
-		Wait: commandWait, Logger: o.log}
-	if o.network.Proxy != nil {
+	c, err := u.kafkaConfig()
+	source := &kafkasource.Source{Client: sink.Client(), ClientConfig: c.Client, Topic: topic, Group: commandGroup(site), SiteID: u.siteID, Fallbacks: sink.Fallbacks(),
+		Wait: commandWait, Logger: u.log}
+	if u.network.Proxy != nil {
 		source.Wait = proxiedCommandWait
 	}
 	if c.CreateTopics {
@@ -37,7 +37,7 @@ func (o *Upstream) CommandSource() (downlink.Source, error) {
 }
 
 // siteID implements kafkasource.Source.SiteID.
-func (o *Upstream) siteID() string { return cmp.Or(o.site.ID(), o.cfg.InstanceID) }
+func (u *Upstream) siteID() string { return cmp.Or(u.site.ID(), u.cfg.InstanceID) }
 
 // commandGroup returns the consumer group that stores a site's position in its commands topic. The name is
 // stored upstream, so it must not change.
@@ -46,31 +46,31 @@ func commandGroup(site string) string { return "cistern/commands:" + site }
 // MayReadCommands implements downlink.Config.MayRead. The gateway that drains the delivery receipts also
 // reads the commands. It does so even outside the uplink's schedule, but not once the daily byte budget is
 // exhausted.
-func (o *Upstream) MayReadCommands() bool {
-	if o.Cursors.IsCutOff() || !o.drainsHere(metadata.PartitionID{Stream: metadata.ReceiptsStream}) {
+func (u *Upstream) MayReadCommands() bool {
+	if u.Cursors.IsCutOff() || !u.drainsHere(metadata.PartitionID{Stream: metadata.ReceiptsStream}) {
 		return false
 	}
-	state := o.sink.Uplink().State
-	pacing := o.limiter.Status()
+	state := u.sink.Uplink().State
+	pacing := u.limiter.Status()
 	return state != status.UplinkDown && state != status.UplinkOff && !pacing.IsBudgetSpent()
 }
 
 // UpstreamTime returns the upstream's current time. ok is false if the upstream has not reported its time to
 // this process.
-func (o *Upstream) UpstreamTime() (now time.Time, ok bool) {
-	if sink, ok := o.sink.(*kafkasink.Sink); ok {
+func (u *Upstream) UpstreamTime() (now time.Time, ok bool) {
+	if sink, ok := u.sink.(*kafkasink.Sink); ok {
 		return sink.UpstreamTime()
 	}
 	return now, false
 }
 
 // UpFor returns how long the uplink has been up, or 0 and false if it is not.
-func (o *Upstream) UpFor() (time.Duration, bool) {
-	if o.sink == nil {
+func (u *Upstream) UpFor() (time.Duration, bool) {
+	if u.sink == nil {
 		return 0, false
 	}
-	if u := o.sink.Uplink(); u.State == status.UplinkUp {
-		return time.Since(u.Since), true
+	if uplink := u.sink.Uplink(); uplink.State == status.UplinkUp {
+		return time.Since(uplink.Since), true
 	}
 	return 0, false
 }

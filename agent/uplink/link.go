@@ -78,11 +78,11 @@ func (s *silence) markIfSilent(u *status.Uplink, link dialer.Link, now time.Time
 type dialFunc func(ctx context.Context, network, address string) (net.Conn, error)
 
 // dial opens a connection for the sink.
-func (o *Upstream) dial(ctx context.Context, network, address string) (net.Conn, error) {
-	if o.testDial != nil {
-		return o.testDial(ctx, network, address)
+func (u *Upstream) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	if u.testDial != nil {
+		return u.testDial(ctx, network, address)
 	}
-	return o.network.Dial(ctx, network, address)
+	return u.network.Dial(ctx, network, address)
 }
 
 // sharedLinks holds the dialers of the bridges. Each has its own, so that a silent broker is not mistaken for a silent
@@ -93,23 +93,23 @@ type sharedLinks struct {
 }
 
 // Share lets a bridge use the uplink. The dialer goes through the proxy, and its bytes count toward the limits.
-func (o *Upstream) Share() (client.Dialer, *pace.Limiter) {
-	d := &dialer.Dialer{Proxy: o.network.Proxy}
-	o.shared.mu.Lock()
-	defer o.shared.mu.Unlock()
-	o.shared.dialers = append(o.shared.dialers, d)
-	if u := &o.config.Uplink; u.BytesPerSecond == 0 && u.DailyBytes == 0 && len(u.Schedule) == 0 {
+func (u *Upstream) Share() (client.Dialer, *pace.Limiter) {
+	d := &dialer.Dialer{Proxy: u.network.Proxy}
+	u.shared.mu.Lock()
+	defer u.shared.mu.Unlock()
+	u.shared.dialers = append(u.shared.dialers, d)
+	if uplink := &u.config.Uplink; uplink.BytesPerSecond == 0 && uplink.DailyBytes == 0 && len(uplink.Schedule) == 0 {
 		return d.Dial, nil // the upstream's ramp-up need not delay it
 	}
-	return d.Dial, o.limiter
+	return d.Dial, u.limiter
 }
 
 // traffic is like dialer.Dialer.Traffic, for the upstream and the bridges together.
-func (o *Upstream) traffic() (sent, received int64) {
-	sent, received = o.network.Traffic()
-	o.shared.mu.Lock()
-	defer o.shared.mu.Unlock()
-	for _, d := range o.shared.dialers {
+func (u *Upstream) traffic() (sent, received int64) {
+	sent, received = u.network.Traffic()
+	u.shared.mu.Lock()
+	defer u.shared.mu.Unlock()
+	for _, d := range u.shared.dialers {
 		s, r := d.Traffic()
 		sent, received = sent+s, received+r
 	}
@@ -117,57 +117,57 @@ func (o *Upstream) traffic() (sent, received int64) {
 }
 
 // addLink adds what is known about the link to the state that the sink reports.
-func (o *Upstream) addLink(u *status.Uplink) {
-	link := o.network.Link()
-	o.silence.markIfSilent(u, link, time.Now())
-	u.RoundTripSeconds = link.RoundTrip.Seconds()
-	u.SaturatedBytesPerSecond = o.load.saturatedRate()
-	u.BytesPerMonth = o.load.bytesPerMonth()
+func (u *Upstream) addLink(uplink *status.Uplink) {
+	link := u.network.Link()
+	u.silence.markIfSilent(uplink, link, time.Now())
+	uplink.RoundTripSeconds = link.RoundTrip.Seconds()
+	uplink.SaturatedBytesPerSecond = u.load.saturatedRate()
+	uplink.BytesPerMonth = u.load.bytesPerMonth()
 }
 
 // pollLink does the periodic work of the uplink.
-func (o *Upstream) pollLink() {
-	u := o.sink.Uplink()
-	link := o.network.Link()
+func (u *Upstream) pollLink() {
+	uplink := u.sink.Uplink()
+	link := u.network.Link()
 	now := time.Now()
-	d, _ := o.silence.measure(&u, link, now)
-	if o.config.Uplink.Upstream() == config.UpstreamKafka {
-		o.checkKafkaLink(&u, link, d)
+	d, _ := u.silence.measure(&uplink, link, now)
+	if u.config.Uplink.Upstream() == config.UpstreamKafka {
+		u.checkKafkaLink(&uplink, link, d)
 	}
-	sent, received := o.traffic()
-	o.load.add(loadSample{now, link.Delivered, sent + received, link.Saturated})
-	o.silence.markIfSilent(&u, link, now)
-	o.Drain.SampleBacklogs(u)
+	sent, received := u.traffic()
+	u.load.add(loadSample{now, link.Delivered, sent + received, link.Saturated})
+	u.silence.markIfSilent(&uplink, link, now)
+	u.Drain.SampleBacklogs(uplink)
 }
 
 // checkKafkaLink probes a link that may have failed, and closes the connections of one that has. TCP retransmits
 // less and less often, so a new connection notices much sooner when the link is back. With MQTT, it would cost duplicates.
-func (o *Upstream) checkKafkaLink(u *status.Uplink, link dialer.Link, overdue time.Duration) {
+func (u *Upstream) checkKafkaLink(uplink *status.Uplink, link dialer.Link, overdue time.Duration) {
 	const roundTrips = 10 // enough for TCP to recover from a few losses in a row
-	if link.Silence >= max(downAfter, roundTrips*link.RoundTrip, o.config.Uplink.Kafka.Timeout/3) {
-		o.network.Abort(errDeadLink)
+	if link.Silence >= max(downAfter, roundTrips*link.RoundTrip, u.config.Uplink.Kafka.Timeout/3) {
+		u.network.Abort(errDeadLink)
 	}
-	suspect := o.hasPeerFailed() || link.Closed || overdue >= probeAfter
-	if suspect && u.State == status.UplinkUp {
-		o.sink.RetryNow()
+	suspect := u.hasPeerFailed() || link.Closed || overdue >= probeAfter
+	if suspect && uplink.State == status.UplinkUp {
+		u.sink.RetryNow()
 	}
 }
 
 // hasPeerFailed reports whether another gateway has lost its uplink since the last call. They may well share it.
-func (o *Upstream) hasPeerFailed() bool {
-	before := o.peersDown
-	o.peersDown = o.site.PeersWithUplink(status.UplinkDown)
-	if o.peersDown <= before {
+func (u *Upstream) hasPeerFailed() bool {
+	before := u.peersDown
+	u.peersDown = u.site.PeersWithUplink(status.UplinkDown)
+	if u.peersDown <= before {
 		return false
 	}
-	o.peerFailedAt.Store(new(time.Now()))
+	u.peerFailedAt.Store(new(time.Now()))
 	return true
 }
 
 // isUnconfirmed reports whether the probe after a peer's failure is overdue. The site must not move the drain here then:
 // on a link with short contacts, it would lose its lease in every gap.
-func (o *Upstream) isUnconfirmed(link dialer.Link) bool {
-	at := o.peerFailedAt.Load()
+func (u *Upstream) isUnconfirmed(link dialer.Link) bool {
+	at := u.peerFailedAt.Load()
 	if at == nil || link.AskedAt.IsZero() {
 		return false
 	}

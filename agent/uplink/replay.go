@@ -35,7 +35,7 @@ var (
 )
 
 // Replay implements admin.ReplayFunc.
-func (o *Upstream) Replay(ctx context.Context, r api.ReplayRequest, report func(api.ReplayProgress)) error {
+func (u *Upstream) Replay(ctx context.Context, r api.ReplayRequest, report func(api.ReplayProgress)) error {
 	if err := (replay.Selection{Topic: r.Topic}).Validate(); err != nil {
 		return err
 	}
@@ -48,9 +48,9 @@ func (o *Upstream) Replay(ctx context.Context, r api.ReplayRequest, report func(
 		r.Stream, _, _ = strings.Cut(exact.Log, "/")
 	}
 	if len(r.Partitions) > 0 {
-		return o.replayLocal(ctx, r, report)
+		return u.replayLocal(ctx, r, report)
 	}
-	plan, err := o.planReplay(ctx, r.Stream)
+	plan, err := u.planReplay(ctx, r.Stream)
 	if err != nil {
 		return err
 	}
@@ -58,7 +58,7 @@ func (o *Upstream) Replay(ctx context.Context, r api.ReplayRequest, report func(
 		return err
 	}
 	r.ID = time.Now().UTC().Format("20060102T150405Z-") + strings.ToLower(rand.Text()[:6])
-	p := o.replayAll(ctx, r, plan, report)
+	p := u.replayAll(ctx, r, plan, report)
 	switch empty := p.Records == 0 && p.Backlog == 0 && len(p.Problems) == 0; {
 	case len(p.Problems) == 0 && p.Records+p.Backlog < exact.To-exact.From:
 		return cmp.Or(ctx.Err(), fmt.Errorf("this site has %s of those %s: retention has deleted the others, or they are from another site or disk",
@@ -82,21 +82,21 @@ type replayPlan struct {
 
 // planReplay asks all gateways for their partitions. It returns an error unless every partition has a gateway
 // to replay it.
-func (o *Upstream) planReplay(ctx context.Context, stream string) (*replayPlan, error) {
-	if o.Drain == nil && o.site.IsStandalone() {
+func (u *Upstream) planReplay(ctx context.Context, stream string) (*replayPlan, error) {
+	if u.Drain == nil && u.site.IsStandalone() {
 		return nil, api.ErrNoUplink
 	}
-	wanted, err := o.drainedPartitions(stream, api.AllPartitions)
+	wanted, err := u.drainedPartitions(stream, api.AllPartitions)
 	if err != nil {
 		return nil, err
 	}
 	plan := &replayPlan{map[string][]metadata.PartitionID{}, map[string]status.ReplayableRange{}}
 	planned := map[metadata.PartitionID]bool{}
 	failures := map[string]error{}
-	for _, reply := range o.queryReplayable(ctx, api.ReplayableQuery{Stream: stream}) {
+	for _, reply := range u.queryReplayable(ctx, api.ReplayableQuery{Stream: stream}) {
 		failures[reply.Gateway] = reply.Err
 		for _, x := range reply.Response {
-			if !metadata.IsGatewayLocal(x.Partition.Stream) && (planned[x.Partition] || o.drainer(x.Partition) != reply.Gateway) {
+			if !metadata.IsGatewayLocal(x.Partition.Stream) && (planned[x.Partition] || u.drainer(x.Partition) != reply.Gateway) {
 				continue // it is being handed over
 			}
 			planned[x.Partition] = true
@@ -108,7 +108,7 @@ func (o *Upstream) planReplay(ctx context.Context, stream string) (*replayPlan, 
 	}
 	for _, p := range wanted {
 		if !planned[p] && isReplayed(p.Stream, stream) {
-			at := api.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)}
+			at := api.DrainedAt{Partition: p.String(), Gateway: u.drainer(p)}
 			return nil, fmt.Errorf("nothing was replayed: %s: %w", at, cmp.Or(failures[at.Gateway], errDrainNotStarted))
 		}
 	}
@@ -116,16 +116,16 @@ func (o *Upstream) planReplay(ctx context.Context, stream string) (*replayPlan, 
 }
 
 // queryReplayable queries all gateways of the site, starting with this one.
-func (o *Upstream) queryReplayable(ctx context.Context, q api.ReplayableQuery) []api.Reply[[]api.Replayable] {
-	own := api.Reply[[]api.Replayable]{Gateway: o.config.Gateway.Name}
-	own.Response, own.Err = o.ListReplayable(ctx, q)
+func (u *Upstream) queryReplayable(ctx context.Context, q api.ReplayableQuery) []api.Reply[[]api.Replayable] {
+	own := api.Reply[[]api.Replayable]{Gateway: u.config.Gateway.Name}
+	own.Response, own.Err = u.ListReplayable(ctx, q)
 	var others []string
-	for _, m := range o.site.Image().Members {
+	for _, m := range u.site.Image().Members {
 		if m.Name != own.Gateway {
 			others = append(others, m.Name)
 		}
 	}
-	replies := api.Ask(o.site, others, func(c *api.Client) ([]api.Replayable, error) { return api.ListReplayable.Send(ctx, c, q) })
+	replies := api.Ask(u.site, others, func(c *api.Client) ([]api.Replayable, error) { return api.ListReplayable.Send(ctx, c, q) })
 	return slices.Insert(replies, 0, own)
 }
 
@@ -145,13 +145,13 @@ func isReplayed(stream, selected string) bool {
 
 // lockReplay allows only one replay at a time, to bound memory use. It waits briefly for a replay that was
 // just interrupted.
-func (o *Upstream) lockReplay(ctx context.Context) (unlock func(), err error) {
-	if o.Drain == nil {
+func (u *Upstream) lockReplay(ctx context.Context) (unlock func(), err error) {
+	if u.Drain == nil {
 		return nil, api.ErrNoUplink
 	}
 	select {
-	case o.replaying <- struct{}{}:
-		return func() { <-o.replaying }, nil
+	case u.replaying <- struct{}{}:
+		return func() { <-u.replaying }, nil
 	case <-ctx.Done():
 	case <-time.After(drain.StopGrace + time.Second):
 	}
@@ -159,15 +159,15 @@ func (o *Upstream) lockReplay(ctx context.Context) (unlock func(), err error) {
 }
 
 // ListReplayable handles an api.ListReplayable request.
-func (o *Upstream) ListReplayable(ctx context.Context, q api.ReplayableQuery) (all []api.Replayable, err error) {
-	unlock, err := o.lockReplay(ctx)
+func (u *Upstream) ListReplayable(ctx context.Context, q api.ReplayableQuery) (all []api.Replayable, err error) {
+	unlock, err := u.lockReplay(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
-	for _, log := range o.store.Logs() {
-		if p := log.Partition(); isReplayed(p.Stream, q.Stream) && o.drainsHere(p) {
-			all = append(all, api.Replayable{Partition: p, Stored: replay.Describe(log, o.cfg.Time.BootAt)})
+	for _, log := range u.store.Logs() {
+		if p := log.Partition(); isReplayed(p.Stream, q.Stream) && u.drainsHere(p) {
+			all = append(all, api.Replayable{Partition: p, Stored: replay.Describe(log, u.cfg.Time.BootAt)})
 		}
 	}
 	return all, nil
@@ -215,7 +215,7 @@ func formatTime(t time.Time) string {
 
 // replayAll has each gateway replay its partitions, and returns the sum of their results. If one fails, the
 // others continue.
-func (o *Upstream) replayAll(ctx context.Context, r api.ReplayRequest, plan *replayPlan, report func(api.ReplayProgress)) status.ReplayProgress {
+func (u *Upstream) replayAll(ctx context.Context, r api.ReplayRequest, plan *replayPlan, report func(api.ReplayProgress)) status.ReplayProgress {
 	gateways := slices.Sorted(maps.Keys(plan.partitions))
 	var mu sync.Mutex
 	parts := slices.Repeat([]status.ReplayProgress{{Searching: true}}, len(gateways))
@@ -230,11 +230,11 @@ func (o *Upstream) replayAll(ctx context.Context, r api.ReplayRequest, plan *rep
 	replayPart := func(i int) {
 		part := r
 		part.Partitions = plan.partitions[gateways[i]]
-		err := o.replayAt(ctx, gateways[i], part, func(p api.ReplayProgress) {
+		err := u.replayAt(ctx, gateways[i], part, func(p api.ReplayProgress) {
 			mu.Lock()
 			defer mu.Unlock()
 			parts[i] = p.ReplayProgress
-			if p.WaitReason != "" && !o.site.IsStandalone() {
+			if p.WaitReason != "" && !u.site.IsStandalone() {
 				parts[i].WaitReason = fmt.Sprintf("at %s: %s", gateways[i], p.WaitReason)
 			}
 		})
@@ -255,11 +255,11 @@ func (o *Upstream) replayAll(ctx context.Context, r api.ReplayRequest, plan *rep
 	return sum()
 }
 
-func (o *Upstream) replayAt(ctx context.Context, gateway string, r api.ReplayRequest, report func(api.ReplayProgress)) error {
-	if gateway == o.config.Gateway.Name {
-		return o.replayLocal(ctx, r, report)
+func (u *Upstream) replayAt(ctx context.Context, gateway string, r api.ReplayRequest, report func(api.ReplayProgress)) error {
+	if gateway == u.config.Gateway.Name {
+		return u.replayLocal(ctx, r, report)
 	}
-	client, err := o.site.Client(gateway)
+	client, err := u.site.Client(gateway)
 	if err != nil {
 		return err
 	}
@@ -268,19 +268,19 @@ func (o *Upstream) replayAt(ctx context.Context, gateway string, r api.ReplayReq
 
 // replayLocal replays r.Partitions, which this gateway must be draining when it starts. If their drains move
 // to another gateway, it continues for as long as its own uplink works; see awaitTakeover.
-func (o *Upstream) replayLocal(ctx context.Context, r api.ReplayRequest, report func(api.ReplayProgress)) error {
-	unlock, err := o.lockReplay(ctx)
+func (u *Upstream) replayLocal(ctx context.Context, r api.ReplayRequest, report func(api.ReplayProgress)) error {
+	unlock, err := u.lockReplay(ctx)
 	if err != nil {
 		return err
 	}
 	defer unlock()
 	c := replay.Config{
-		ID: r.ID, Selection: replay.Selection{Topic: r.Topic, Since: r.Since, Until: r.Until, BootAt: o.cfg.Time.BootAt},
-		Sink: linkedSink{o.sink, o}, Limiter: o.limiter, Envelope: o.config.Uplink.Envelope,
-		Paused: func(p metadata.PartitionID) bool { return drain.IsPaused(o.Cursors.Get(drain.StateKey(p))) },
+		ID: r.ID, Selection: replay.Selection{Topic: r.Topic, Since: r.Since, Until: r.Until, BootAt: u.cfg.Time.BootAt},
+		Sink: linkedSink{u.sink, u}, Limiter: u.limiter, Envelope: u.config.Uplink.Envelope,
+		Paused: func(p metadata.PartitionID) bool { return drain.IsPaused(u.Cursors.Get(drain.StateKey(p))) },
 	}
 	for _, p := range r.Partitions {
-		source, err := o.replaySource(p)
+		source, err := u.replaySource(p)
 		if err != nil {
 			return err
 		}
@@ -289,11 +289,11 @@ func (o *Upstream) replayLocal(ctx context.Context, r api.ReplayRequest, report 
 		}
 		c.Sources = append(c.Sources, source)
 	}
-	o.log.Info("replay started", "id", r.ID, "since", r.Since, "until", r.Until, "partitions", len(c.Sources))
+	u.log.Info("replay started", "id", r.ID, "since", r.Since, "until", r.Until, "partitions", len(c.Sources))
 	running := replay.New(c)
 	ctx, end := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
-	watching.Go(func() { end(o.awaitTakeover(ctx, r.Partitions)) })
+	watching.Go(func() { end(u.awaitTakeover(ctx, r.Partitions)) })
 	whileReporting(r.ID, running.Progress, report, func() { err = running.Run(ctx) })
 	if err != nil {
 		err = cmp.Or(context.Cause(ctx), err)
@@ -301,9 +301,9 @@ func (o *Upstream) replayLocal(ctx context.Context, r api.ReplayRequest, report 
 	end(nil)
 	watching.Wait()
 	if p := running.Progress(); err != nil || len(p.Problems) > 0 {
-		o.log.Warn("replay is incomplete", "id", r.ID, "records", p.Records, "sent", p.Sent, "problems", p.Problems, "error", err)
+		u.log.Warn("replay is incomplete", "id", r.ID, "records", p.Records, "sent", p.Sent, "problems", p.Problems, "error", err)
 	} else {
-		o.log.Info("replay is complete", "id", r.ID, "records", p.Records)
+		u.log.Info("replay is complete", "id", r.ID, "records", p.Records)
 	}
 	return err
 }
@@ -313,17 +313,17 @@ func (o *Upstream) replayLocal(ctx context.Context, r api.ReplayRequest, report 
 // repaired, and the replay would wait forever. A replay can't move with the drain, because its position and
 // sequence numbers refer to a view that only this gateway has. awaitTakeover returns nil when ctx is
 // canceled.
-func (o *Upstream) awaitTakeover(ctx context.Context, partitions []metadata.PartitionID) error {
-	timeout := cmp.Or(o.config.Internal.DrainAfter, controller.DefaultPolicy().DrainAfter)
+func (u *Upstream) awaitTakeover(ctx context.Context, partitions []metadata.PartitionID) error {
+	timeout := cmp.Or(u.config.Internal.DrainAfter, controller.DefaultPolicy().DrainAfter)
 	for lastUp := time.Now(); retry.Sleep(ctx, api.ReplayInterval) == nil; {
-		if (linkedSink{o.sink, o}).Uplink().State == status.UplinkUp {
+		if (linkedSink{u.sink, u}).Uplink().State == status.UplinkUp {
 			lastUp = time.Now()
 		}
 		if time.Since(lastUp) < timeout {
 			continue
 		}
 		for _, p := range partitions {
-			if by := o.drainer(p); by != "" && by != o.config.Gateway.Name {
+			if by := u.drainer(p); by != "" && by != u.config.Gateway.Name {
 				return fmt.Errorf("its uplink is down, and gateway %s has taken over the drain of %s. A new replay goes through that gateway; "+
 					"more records than reported may have arrived", by, p)
 			}
@@ -332,27 +332,27 @@ func (o *Upstream) awaitTakeover(ctx context.Context, partitions []metadata.Part
 	return nil
 }
 
-func (o *Upstream) replaySource(p metadata.PartitionID) (s replay.Source, err error) {
-	log := o.store.Log(p)
+func (u *Upstream) replaySource(p metadata.PartitionID) (s replay.Source, err error) {
+	log := u.store.Log(p)
 	if log == nil {
 		return s, fault.Unavailable.Errorf("%s has no replica here", p)
 	}
-	s = replay.Source{Log: replayLog{log, o.cfg.Replicas}, End: log.HighWatermark(), Codec: o.codecFor(p.Stream)}
-	if live, err := drain.DecodeCursor(o.Cursors.Get(drain.StateKey(p))); err == nil { // otherwise it was never drained
+	s = replay.Source{Log: replayLog{log, u.cfg.Replicas}, End: log.HighWatermark(), Codec: u.codecFor(p.Stream)}
+	if live, err := drain.DecodeCursor(u.Cursors.Get(drain.StateKey(p))); err == nil { // otherwise it was never drained
 		s.Target = live.Target
 	}
-	for _, live := range o.Drain.Status().Partitions {
+	for _, live := range u.Drain.Status().Partitions {
 		if live.Partition == p && live.State == status.DrainStopped {
 			s.Stopped = live.Reason
 		}
 	}
-	if s.IDs, err = o.Drain.IDs(p); err != nil {
+	if s.IDs, err = u.Drain.IDs(p); err != nil {
 		return s, err
 	}
-	if s.Skipped, err = o.Drain.Filters(p); err != nil {
+	if s.Skipped, err = u.Drain.Filters(p); err != nil {
 		return s, err
 	}
-	s.Backlog, err = o.Drain.Undrained(p, s.End) // fails unless p is drained here, so tables can't be replayed
+	s.Backlog, err = u.Drain.Undrained(p, s.End) // fails unless p is drained here, so tables can't be replayed
 	return s, err
 }
 

@@ -17,21 +17,21 @@ import (
 )
 
 // HandleRequests registers the handlers for the drain's admin requests with server.
-func (o *Upstream) HandleRequests(server *admin.Server) {
-	api.PauseDrain.Handle(server, o.PauseDrain)
-	api.SkipDrain.Handle(server, o.SkipDrain)
-	api.SearchBacklog.Handle(server, o.SearchBacklog)
-	api.SkipMatching.Handle(server, o.SkipMatching)
-	api.SkipMatchingLocal.Handle(server, o.skipMatchingLocal)
-	api.RetryDrain.Handle(server, o.RetryDrain)
-	api.ListReplayable.Handle(server, o.ListReplayable)
-	server.Replay = o.Replay
+func (u *Upstream) HandleRequests(server *admin.Server) {
+	api.PauseDrain.Handle(server, u.PauseDrain)
+	api.SkipDrain.Handle(server, u.SkipDrain)
+	api.SearchBacklog.Handle(server, u.SearchBacklog)
+	api.SkipMatching.Handle(server, u.SkipMatching)
+	api.SkipMatchingLocal.Handle(server, u.skipMatchingLocal)
+	api.RetryDrain.Handle(server, u.RetryDrain)
+	api.ListReplayable.Handle(server, u.ListReplayable)
+	server.Replay = u.Replay
 }
 
 // selected returns the partitions that an admin request selects.
-func (o *Upstream) selected(stream string, partition int32) (ids []metadata.PartitionID, err error) {
+func (u *Upstream) selected(stream string, partition int32) (ids []metadata.PartitionID, err error) {
 	known := false
-	for _, c := range o.streams() {
+	for _, c := range u.streams() {
 		if stream != "" && c.Name != stream && metadata.Origin(c.Name) != stream { // a stream includes its orphaned logs
 			continue
 		}
@@ -54,12 +54,12 @@ func (o *Upstream) selected(stream string, partition int32) (ids []metadata.Part
 }
 
 // drainer returns the name of the gateway that drains a partition, or "" if none is known.
-func (o *Upstream) drainer(p metadata.PartitionID) string {
-	if o.drainsHere(p) {
-		return o.config.Gateway.Name
+func (u *Upstream) drainer(p metadata.PartitionID) string {
+	if u.drainsHere(p) {
+		return u.config.Gateway.Name
 	}
-	image := o.site.Image()
-	if by, _, _ := image.Drainer(p); by != metadata.NoNode && o.stream(p.Stream).Drains() {
+	image := u.site.Image()
+	if by, _, _ := image.Drainer(p); by != metadata.NoNode && u.stream(p.Stream).Drains() {
 		return image.NameOf(by)
 	}
 	return ""
@@ -74,12 +74,12 @@ const (
 
 // PauseDrain handles an api.PauseDrain request. The state is stored in the partition's cursor, so the
 // partition stays paused when another gateway takes over its drain.
-func (o *Upstream) PauseDrain(ctx context.Context, req api.PauseRequest) (response api.PauseResponse, err error) {
-	req.Local = req.Local || o.site.IsStandalone()
-	if o.Drain == nil && req.Local {
+func (u *Upstream) PauseDrain(ctx context.Context, req api.PauseRequest) (response api.PauseResponse, err error) {
+	req.Local = req.Local || u.site.IsStandalone()
+	if u.Drain == nil && req.Local {
 		return response, api.ErrNoUplink
 	}
-	remaining, err := o.drainedPartitions(req.Stream, req.Partition)
+	remaining, err := u.drainedPartitions(req.Stream, req.Partition)
 	if err != nil {
 		return response, err
 	}
@@ -93,14 +93,14 @@ func (o *Upstream) PauseDrain(ctx context.Context, req api.PauseRequest) (respon
 		if try > 0 && retry.Sleep(ctx, pauseRetryDelay) != nil {
 			break
 		}
-		done, failed := o.pauseOnce(ctx, req, remaining, inDoubt)
+		done, failed := u.pauseOnce(ctx, req, remaining, inDoubt)
 		response.Done = append(response.Done, done...)
 		response.Failed = failed
 		remaining = slices.DeleteFunc(remaining, func(p metadata.PartitionID) bool { return slices.Contains(done, p.String()) })
 		if !slices.ContainsFunc(failed, hasUplink) {
 			break // another attempt would not help
 		}
-		if err := o.site.CheckMajority(); err != nil {
+		if err := u.site.CheckMajority(); err != nil {
 			if len(response.Done) == 0 && len(inDoubt) == 0 {
 				return response, err
 			}
@@ -116,11 +116,11 @@ func (o *Upstream) PauseDrain(ctx context.Context, req api.PauseRequest) (respon
 
 // pauseOnce makes one attempt to pause or resume partitions, including those that other gateways drain. inDoubt
 // collects the partitions that some attempt may have changed, which a later failure does not disprove.
-func (o *Upstream) pauseOnce(ctx context.Context, req api.PauseRequest, all []metadata.PartitionID, inDoubt map[string]bool) (done []string, failed []api.DrainedAt) {
-	done, failed = o.pauseLocal(ctx, all, req.On)
+func (u *Upstream) pauseOnce(ctx context.Context, req api.PauseRequest, all []metadata.PartitionID, inDoubt map[string]bool) (done []string, failed []api.DrainedAt) {
+	done, failed = u.pauseLocal(ctx, all, req.On)
 	if !req.Local {
 		var others []string
-		others, failed = o.pauseRemote(ctx, req, failed)
+		others, failed = u.pauseRemote(ctx, req, failed)
 		done = append(done, others...)
 	}
 	for i, p := range failed {
@@ -133,12 +133,12 @@ func (o *Upstream) pauseOnce(ctx context.Context, req api.PauseRequest, all []me
 }
 
 // drainedPartitions returns the selected partitions whose records go upstream.
-func (o *Upstream) drainedPartitions(stream string, partition int32) ([]metadata.PartitionID, error) {
-	all, err := o.selected(stream, partition)
+func (u *Upstream) drainedPartitions(stream string, partition int32) ([]metadata.PartitionID, error) {
+	all, err := u.selected(stream, partition)
 	if err != nil {
 		return nil, err
 	}
-	all = slices.DeleteFunc(all, func(p metadata.PartitionID) bool { return !o.isDrained(p.Stream) })
+	all = slices.DeleteFunc(all, func(p metadata.PartitionID) bool { return !u.isDrained(p.Stream) })
 	if len(all) == 0 && stream != "" {
 		return nil, fault.Conflict.Errorf("the records of stream %q stay on the site", stream)
 	}
@@ -146,33 +146,33 @@ func (o *Upstream) drainedPartitions(stream string, partition int32) ([]metadata
 }
 
 // isDrained reports whether the records of a stream go upstream.
-func (o *Upstream) isDrained(stream string) bool {
+func (u *Upstream) isDrained(stream string) bool {
 	if metadata.IsGatewayLocal(stream) {
-		c, _ := o.store.Stream(stream)
+		c, _ := u.store.Stream(stream)
 		return c.Drains()
 	}
-	return o.stream(stream).Drains()
+	return u.stream(stream).Drains()
 }
 
 // pauseLocal concurrently pauses or resumes the partitions that this gateway drains.
-func (o *Upstream) pauseLocal(ctx context.Context, all []metadata.PartitionID, on bool) (done []string, failed []api.DrainedAt) {
+func (u *Upstream) pauseLocal(ctx context.Context, all []metadata.PartitionID, on bool) (done []string, failed []api.DrainedAt) {
 	errs := make([]error, len(all))
 	var pausing sync.WaitGroup
 	for i, p := range all {
-		if o.drainsHere(p) {
-			pausing.Go(func() { errs[i] = o.pause(ctx, p, on) })
+		if u.drainsHere(p) {
+			pausing.Go(func() { errs[i] = u.pause(ctx, p, on) })
 		} else {
 			errs[i] = fault.Unavailable.Errorf("its drain has not started") // unless pauseRemote finds it
 		}
 	}
 	pausing.Wait()
 	for i, p := range all {
-		at := api.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)}
+		at := api.DrainedAt{Partition: p.String(), Gateway: u.drainer(p)}
 		switch {
 		case errs[i] == nil:
 			done = append(done, at.Partition)
 			continue
-		case o.Drain == nil && at.Gateway == o.config.Gateway.Name:
+		case u.Drain == nil && at.Gateway == u.config.Gateway.Name:
 			errs[i] = api.ErrNoUplink
 		}
 		at.Error = errs[i].Error()
@@ -184,17 +184,17 @@ func (o *Upstream) pauseLocal(ctx context.Context, all []metadata.PartitionID, o
 
 // pause pauses or resumes a partition that this gateway drains. The site stores that state, which requires a
 // majority.
-func (o *Upstream) pause(ctx context.Context, p metadata.PartitionID, on bool) error {
+func (u *Upstream) pause(ctx context.Context, p metadata.PartitionID, on bool) error {
 	if !metadata.IsGatewayLocal(p.Stream) {
-		if err := o.site.CheckMajority(); err != nil {
+		if err := u.site.CheckMajority(); err != nil {
 			return err
 		}
 	}
-	return o.Drain.Pause(ctx, p, on)
+	return u.Drain.Pause(ctx, p, on)
 }
 
 // SkipDrain handles an api.SkipDrain request.
-func (o *Upstream) SkipDrain(ctx context.Context, req api.SkipRequest) (api.SkipResponse, error) {
+func (u *Upstream) SkipDrain(ctx context.Context, req api.SkipRequest) (api.SkipResponse, error) {
 	if req.Stream == "" {
 		return api.SkipResponse{}, fault.Invalid.Errorf("the request must name a stream; `cistern status --wide` lists them")
 	}
@@ -202,26 +202,26 @@ func (o *Upstream) SkipDrain(ctx context.Context, req api.SkipRequest) (api.Skip
 		return api.SkipResponse{}, fault.Invalid.Errorf("no such offset: %d", req.To)
 	}
 	if req.Stream == metadata.DLQStream {
-		return o.skipDeadLettered(&req)
+		return u.skipDeadLettered(&req)
 	}
 	p := metadata.PartitionID{Stream: req.Stream, Partition: req.Partition}
 	if req.Partition < 0 {
 		return api.SkipResponse{}, fault.Invalid.Errorf("no such partition: %d", req.Partition)
 	}
-	if _, err := o.selected(req.Stream, req.Partition); err != nil {
+	if _, err := u.selected(req.Stream, req.Partition); err != nil {
 		return api.SkipResponse{}, err
 	}
-	log := o.store.Log(p)
+	log := u.store.Log(p)
 	switch {
-	case o.Drain == nil && (o.site.IsStandalone() || o.drainer(p) == o.config.Gateway.Name):
+	case u.Drain == nil && (u.site.IsStandalone() || u.drainer(p) == u.config.Gateway.Name):
 		return api.SkipResponse{}, api.ErrNoUplink
-	case o.drainer(p) == "" && o.isDrained(p.Stream):
+	case u.drainer(p) == "" && u.isDrained(p.Stream):
 		return api.SkipResponse{}, fmt.Errorf("%s: %w", api.DrainedAt{Partition: p.String()}, errDrainNotStarted)
-	case !o.drainsHere(p) || log == nil:
-		if _, err := o.site.Client(o.drainer(p)); errors.Is(err, fault.Unavailable) {
+	case !u.drainsHere(p) || log == nil:
+		if _, err := u.site.Client(u.drainer(p)); errors.Is(err, fault.Unavailable) {
 			return api.SkipResponse{}, err
 		}
-		return api.SkipResponse{}, cmp.Or(o.site.CheckMajority(), fault.Conflict.Errorf("%s; ask there", api.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)}))
+		return api.SkipResponse{}, cmp.Or(u.site.CheckMajority(), fault.Conflict.Errorf("%s; ask there", api.DrainedAt{Partition: p.String(), Gateway: u.drainer(p)}))
 	}
 	to := req.To
 	if to == api.SkipToEnd {
@@ -230,7 +230,7 @@ func (o *Upstream) SkipDrain(ctx context.Context, req api.SkipRequest) (api.Skip
 	if to > log.HighWatermark() {
 		return api.SkipResponse{}, fault.Conflict.Errorf("%s is acknowledged up to offset %d; later records can't be skipped yet", p, log.HighWatermark()-1)
 	}
-	skipped, err := o.Drain.Skip(ctx, p, to, req.Reason, req.DryRun)
+	skipped, err := u.Drain.Skip(ctx, p, to, req.Reason, req.DryRun)
 	if err != nil {
 		return api.SkipResponse{}, err
 	}
@@ -243,15 +243,15 @@ func (o *Upstream) SkipDrain(ctx context.Context, req api.SkipRequest) (api.Skip
 }
 
 // pauseRemote pauses or resumes partitions on the gateways that drain them.
-func (o *Upstream) pauseRemote(ctx context.Context, req api.PauseRequest, remaining []api.DrainedAt) (done []string, failed []api.DrainedAt) {
+func (u *Upstream) pauseRemote(ctx context.Context, req api.PauseRequest, remaining []api.DrainedAt) (done []string, failed []api.DrainedAt) {
 	var gateways []string
 	for _, p := range remaining {
-		if p.Gateway != "" && p.Gateway != o.config.Gateway.Name && !slices.Contains(gateways, p.Gateway) {
+		if p.Gateway != "" && p.Gateway != u.config.Gateway.Name && !slices.Contains(gateways, p.Gateway) {
 			gateways = append(gateways, p.Gateway)
 		}
 	}
 	req.Local = true
-	for _, r := range api.Ask(o.site, gateways, func(c *api.Client) (api.PauseResponse, error) { return api.PauseDrain.Send(ctx, c, req) }) {
+	for _, r := range api.Ask(u.site, gateways, func(c *api.Client) (api.PauseResponse, error) { return api.PauseDrain.Send(ctx, c, req) }) {
 		for i := range remaining {
 			p := &remaining[i]
 			if p.Gateway != r.Gateway {

@@ -35,125 +35,125 @@ func (l retryLog) Partition() metadata.PartitionID { return l.id }
 
 // retryLog returns the log to give to the drain. Its name is never reused, so a cursor that a crash leaves
 // behind is harmless.
-func (q *dlq) retryLog(s *rejectedSet) retryLog {
-	store := q.store.ID()
+func (dq *dlq) retryLog(s *rejectedSet) retryLog {
+	store := dq.store.ID()
 	name := metadata.RetryName(store[:], s.name, s.origin.Stream)
 	return retryLog{s.records, metadata.PartitionID{Stream: name, Partition: s.origin.Partition}}
 }
 
 // startRetry starts to resend a partition's dead letters, and returns their number. It changes nothing if a
 // retry of the partition is already in progress.
-func (q *dlq) startRetry(p metadata.PartitionID) (records int64, err error) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	for _, s := range q.sets() {
+func (dq *dlq) startRetry(p metadata.PartitionID) (records int64, err error) {
+	dq.mu.Lock()
+	defer dq.mu.Unlock()
+	for _, s := range dq.sets() {
 		if s.retrying && s.origin == p && s.count() > 0 {
 			return s.count(), nil
 		}
 	}
-	s := findSet(q.store, setName(p, false))
+	s := findSet(dq.store, setName(p, false))
 	if s == nil || s.count() == 0 {
 		return 0, nil
 	}
 	records = s.count()
-	_, err = q.store.OrphanStream(s.name)
+	_, err = dq.store.OrphanStream(s.name)
 	return records, err
 }
 
 // wake makes retryDeadLettered call advanceRetries immediately.
-func (q *dlq) wake() { retry.Wake(q.wakeUp) }
+func (dq *dlq) wake() { retry.Wake(dq.wakeUp) }
 
 // retryInterval is how often retries are advanced without a wakeup, for example after their partition was
 // resumed.
 const retryInterval = 5 * time.Second
 
 // retryDeadLettered resends dead letters whenever an operator requests it, until ctx is canceled.
-func (o *Upstream) retryDeadLettered(ctx context.Context) error {
+func (u *Upstream) retryDeadLettered(ctx context.Context) error {
 	tick := time.NewTicker(retryInterval)
 	defer tick.Stop()
 	for {
-		o.advanceRetries()
+		u.advanceRetries()
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-o.dlq.wakeUp:
+		case <-u.dlq.wakeUp:
 		case <-tick.C:
 		}
 	}
 }
 
 // retryingSets returns the sets that are being retried.
-func (q *dlq) retryingSets() []*rejectedSet {
-	return slices.DeleteFunc(q.currentSets(), func(s *rejectedSet) bool { return !s.retrying })
+func (dq *dlq) retryingSets() []*rejectedSet {
+	return slices.DeleteFunc(dq.currentSets(), func(s *rejectedSet) bool { return !s.retrying })
 }
 
 // advanceRetries calls advanceRetry for each set that is being retried.
-func (o *Upstream) advanceRetries() {
-	o.dlq.retrySem <- struct{}{}
-	defer func() { <-o.dlq.retrySem }()
-	for _, s := range o.dlq.retryingSets() {
-		if err := o.advanceRetry(s); err != nil {
-			o.log.Warn("dead-lettered records can't be sent again now", "partition", s.origin, "error", err)
+func (u *Upstream) advanceRetries() {
+	u.dlq.retrySem <- struct{}{}
+	defer func() { <-u.dlq.retrySem }()
+	for _, s := range u.dlq.retryingSets() {
+		if err := u.advanceRetry(s); err != nil {
+			u.log.Warn("dead-lettered records can't be sent again now", "partition", s.origin, "error", err)
 		}
 	}
 }
 
 // advanceRetry adds a set to the drain, or deletes it once all of its records have been sent. The set of a
 // paused partition waits.
-func (o *Upstream) advanceRetry(s *rejectedSet) error {
-	q := o.dlq
-	state := o.store.State()
+func (u *Upstream) advanceRetry(s *rejectedSet) error {
+	q := u.dlq
+	state := u.store.State()
 	log := q.retryLog(s)
 	key := drain.StateKey(log.id)
-	if drain.IsPaused(o.Cursors.Get(drain.StateKey(s.origin))) { // perhaps on another gateway
-		o.haltRetry(log)
+	if drain.IsPaused(u.Cursors.Get(drain.StateKey(s.origin))) { // perhaps on another gateway
+		u.haltRetry(log)
 		return nil
 	}
 	if state.Get(key) == nil {
-		if err := state.PutSync(key, o.retryCursor(s, log.id)); err != nil {
+		if err := state.PutSync(key, u.retryCursor(s, log.id)); err != nil {
 			return err
 		}
 	}
-	if !o.drainsHere(log.id) {
-		if err := o.addDrain(log, drain.ProducerSession{Epoch: drain.EpochOrphaned}); err != nil {
+	if !u.drainsHere(log.id) {
+		if err := u.addDrain(log, drain.ProducerSession{Epoch: drain.EpochOrphaned}); err != nil {
 			return err
 		}
 	}
-	at, _ := o.Drain.Cursor(log.id)
+	at, _ := u.Drain.Cursor(log.id)
 	log.SetCursor(at)
 	if max(at, log.StartOffset()) < log.EndOffset() {
 		return nil
 	}
-	<-o.Drain.Remove(log.id)
+	<-u.Drain.Remove(log.id)
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if err := q.remove(s); err != nil {
 		return err
 	}
-	o.log.Info("dead-lettered records were sent again", "partition", s.origin, "records", log.EndOffset())
-	return o.dropRetryCursor(log)
+	u.log.Info("dead-lettered records were sent again", "partition", s.origin, "records", log.EndOffset())
+	return u.dropRetryCursor(log)
 }
 
 // haltRetry removes a set's log from the drain, until advanceRetry adds it again.
-func (o *Upstream) haltRetry(log retryLog) {
-	if o.Drain != nil {
-		<-o.Drain.Remove(log.id)
+func (u *Upstream) haltRetry(log retryLog) {
+	if u.Drain != nil {
+		<-u.Drain.Remove(log.id)
 	}
-	if at, err := drain.DrainedOffset(o.store.State().Get(drain.StateKey(log.id)), log); err == nil { // otherwise it has not started
+	if at, err := drain.DrainedOffset(u.store.State().Get(drain.StateKey(log.id)), log); err == nil { // otherwise it has not started
 		log.SetCursor(at)
 	}
 }
 
 // dropRetryCursor deletes the cursor of a set that was deleted.
-func (o *Upstream) dropRetryCursor(log retryLog) error {
+func (u *Upstream) dropRetryCursor(log retryLog) error {
 	key := drain.StateKey(log.id)
-	_, err := o.store.State().Drop(key, func(other string) bool { return other == key })
+	_, err := u.store.State().Drop(key, func(other string) bool { return other == key })
 	return err
 }
 
 // retryCursor returns the initial cursor of a set, with the target of the partition's live flow. Copies of a
 // disk get the same producer ID only if they have the same records.
-func (o *Upstream) retryCursor(s *rejectedSet, id metadata.PartitionID) []byte {
+func (u *Upstream) retryCursor(s *rejectedSet, id metadata.PartitionID) []byte {
 	c := drain.NewCursor(0)
 	c.LogEpoch = drain.EpochOrphaned
 	if _, n := s.lastNote(); n != nil {
@@ -161,7 +161,7 @@ func (o *Upstream) retryCursor(s *rejectedSet, id metadata.PartitionID) []byte {
 		c.Seed = 1<<52 | int64(binary.BigEndian.Uint64(sum[:])>>12) // in the range of the drain's producer ids
 		c.Producer = c.Seed
 	}
-	if live, err := drain.DecodeCursor(o.Cursors.Get(drain.StateKey(s.origin))); err == nil { // otherwise it was never drained
+	if live, err := drain.DecodeCursor(u.Cursors.Get(drain.StateKey(s.origin))); err == nil { // otherwise it was never drained
 		c.Target = live.Target
 	}
 	return drain.EncodeCursor(c)
@@ -169,21 +169,21 @@ func (o *Upstream) retryCursor(s *rejectedSet, id metadata.PartitionID) []byte {
 
 // RetryDrain handles an api.RetryDrain request. In a site it also forwards the request to the other gateways
 // that have dead letters.
-func (o *Upstream) RetryDrain(ctx context.Context, req api.RetryRequest) (response api.RetryResponse, err error) {
+func (u *Upstream) RetryDrain(ctx context.Context, req api.RetryRequest) (response api.RetryResponse, err error) {
 	var others []string
 	if !req.Local {
-		others = o.site.PeersWithDeadLetters()
+		others = u.site.PeersWithDeadLetters()
 	}
-	if o.Drain == nil && len(others) == 0 {
+	if u.Drain == nil && len(others) == 0 {
 		return response, api.ErrNoUplink
 	}
-	if o.Drain != nil {
-		if response, err = o.retryLocal(req); err != nil {
+	if u.Drain != nil {
+		if response, err = u.retryLocal(req); err != nil {
 			return response, err
 		}
 	}
 	req.Local = true
-	for _, r := range api.Ask(o.site, others, func(c *api.Client) (api.RetryResponse, error) { return api.RetryDrain.Send(ctx, c, req) }) {
+	for _, r := range api.Ask(u.site, others, func(c *api.Client) (api.RetryResponse, error) { return api.RetryDrain.Send(ctx, c, req) }) {
 		response.Done = append(response.Done, r.Response.Done...)
 		if r.Err != nil {
 			response.Failed = append(response.Failed, fmt.Sprintf("%s (%v)", r.Gateway, r.Err))
@@ -193,14 +193,14 @@ func (o *Upstream) RetryDrain(ctx context.Context, req api.RetryRequest) (respon
 }
 
 // retryLocal resends the records in this gateway's dead-letter queue.
-func (o *Upstream) retryLocal(req api.RetryRequest) (response api.RetryResponse, err error) {
+func (u *Upstream) retryLocal(req api.RetryRequest) (response api.RetryResponse, err error) {
 	if req.Stream == metadata.DLQStream {
 		req.Stream = ""
 	}
-	if err := o.dlq.checkOpen(); err != nil {
+	if err := u.dlq.checkOpen(); err != nil {
 		return response, err
 	}
-	here := o.dlq.partitions()
+	here := u.dlq.partitions()
 	for p := range here {
 		streamMatches := req.Stream == "" || req.Stream == p.Stream
 		partitionMatches := req.Partition == api.AllPartitions || req.Partition == p.Partition
@@ -209,28 +209,28 @@ func (o *Upstream) retryLocal(req api.RetryRequest) (response api.RetryResponse,
 		}
 	}
 	if len(here) == 0 {
-		_, err := o.selected(req.Stream, req.Partition)
+		_, err := u.selected(req.Stream, req.Partition)
 		return response, err
 	}
 	for _, p := range slices.SortedFunc(maps.Keys(here), metadata.PartitionID.Compare) {
-		records, failed := o.dlq.startRetry(p)
+		records, failed := u.dlq.startRetry(p)
 		if failed != nil {
 			err = errors.Join(err, fmt.Errorf("%s: %w", p, failed))
 			continue
 		}
 		response.Done = append(response.Done, api.Retry{Partition: p.String(), Records: records})
-		o.log.Info("sending dead-lettered records again, at an operator's request", "partition", p, "records", records)
+		u.log.Info("sending dead-lettered records again, at an operator's request", "partition", p, "records", records)
 	}
-	o.dlq.wake()
-	o.Drain.RetryNow()
+	u.dlq.wake()
+	u.Drain.RetryNow()
 	return response, err
 }
 
 // skipDeadLettered implements SkipDrain for metadata.DLQStream. It deletes all records, so their count takes
 // the place of the offset. It also cancels retries, which might otherwise never finish if the disk has no
 // space for the records that are rejected again.
-func (o *Upstream) skipDeadLettered(req *api.SkipRequest) (api.SkipResponse, error) {
-	q := o.dlq
+func (u *Upstream) skipDeadLettered(req *api.SkipRequest) (api.SkipResponse, error) {
+	q := u.dlq
 	if err := q.checkOpen(); err != nil {
 		return api.SkipResponse{}, err
 	}
@@ -245,21 +245,21 @@ func (o *Upstream) skipDeadLettered(req *api.SkipRequest) (api.SkipResponse, err
 	defer func() { <-q.retrySem }()
 	sent := q.retryingSets()
 	for _, s := range sent {
-		o.haltRetry(q.retryLog(s))
+		u.haltRetry(q.retryLog(s))
 	}
 	records, err := q.discard(req.To, false)
 	if records > 0 {
-		o.store.State().Put(deletedLettersKey, strconv.AppendInt(nil, o.deletedDeadLetters()+records, 10))
-		o.log.Error("dead-lettered records deleted manually: they are not drained", "records", records, "reason", req.Reason)
+		u.store.State().Put(deletedLettersKey, strconv.AppendInt(nil, u.deletedDeadLetters()+records, 10))
+		u.log.Error("dead-lettered records deleted manually: they are not drained", "records", records, "reason", req.Reason)
 	}
 	if err != nil {
 		return api.SkipResponse{}, err
 	}
 	for _, s := range sent {
-		_ = o.dropRetryCursor(q.retryLog(s)) // a leftover cursor is harmless
+		_ = u.dropRetryCursor(q.retryLog(s)) // a leftover cursor is harmless
 	}
-	if o.Drain != nil {
-		o.Drain.RetryNow() // partitions may be waiting for space
+	if u.Drain != nil {
+		u.Drain.RetryNow() // partitions may be waiting for space
 	}
 	return api.SkipResponse{Next: records, Records: records}, nil
 }

@@ -18,14 +18,14 @@ import (
 const searchPageTime = api.RequestTimeout / 3
 
 // SearchBacklog handles an api.SearchBacklog request.
-func (o *Upstream) SearchBacklog(ctx context.Context, q api.BacklogQuery) (page api.BacklogPage, err error) {
+func (u *Upstream) SearchBacklog(ctx context.Context, q api.BacklogQuery) (page api.BacklogPage, err error) {
 	if err := (replay.Selection{Topic: q.Topic}).Validate(); err != nil {
 		return page, err
 	}
 	if q.Local {
-		return o.searchLocal(ctx, q)
+		return u.searchLocal(ctx, q)
 	}
-	all, err := o.drainedPartitions(q.Stream, q.Partition)
+	all, err := u.drainedPartitions(q.Stream, q.Partition)
 	if err != nil {
 		return page, err
 	}
@@ -41,23 +41,23 @@ func (o *Upstream) SearchBacklog(ctx context.Context, q api.BacklogQuery) (page 
 		return page, fault.Conflict.Errorf("%s is no longer drained: try again", q.At.Partition)
 	}
 	q.Local = true
-	page, err = askDrainer(ctx, o, all[i], q, o.searchLocal, api.SearchBacklog.Send)
+	page, err = askDrainer(ctx, u, all[i], q, u.searchLocal, api.SearchBacklog.Send)
 	if page.Next == nil && i+1 < len(all) {
 		page.Next = &api.BacklogPosition{Partition: all[i+1]}
 	}
 	return page, err
 }
 
-func (o *Upstream) searchLocal(ctx context.Context, q api.BacklogQuery) (page api.BacklogPage, err error) {
-	if o.Drain == nil {
+func (u *Upstream) searchLocal(ctx context.Context, q api.BacklogQuery) (page api.BacklogPage, err error) {
+	if u.Drain == nil {
 		return page, api.ErrNoUplink
 	}
 	p := q.At.Partition
-	source, err := o.replaySource(p)
+	source, err := u.replaySource(p)
 	if err != nil {
 		return page, err
 	}
-	selection := replay.Selection{Topic: q.Topic, Since: q.Since, Until: q.Until, BootAt: o.cfg.Time.BootAt}
+	selection := replay.Selection{Topic: q.Topic, Since: q.Since, Until: q.Until, BootAt: u.cfg.Time.BootAt}
 	search := replay.BacklogSearch{Selection: selection, Log: source.Log, Backlog: source.Backlog, Skipped: source.Skipped}
 	next, err := search.Run(ctx, q.At.Offset, searchPageTime)
 	if err != nil {
@@ -71,26 +71,26 @@ func (o *Upstream) searchLocal(ctx context.Context, q api.BacklogQuery) (page ap
 }
 
 // SkipMatching handles an api.SkipMatching request.
-func (o *Upstream) SkipMatching(ctx context.Context, r api.SkipMatchingRequest) (api.SkipMatchingResponse, error) {
+func (u *Upstream) SkipMatching(ctx context.Context, r api.SkipMatchingRequest) (api.SkipMatchingResponse, error) {
 	if r.Partition.Stream == "" || r.Partition.Partition < 0 {
 		return api.SkipMatchingResponse{}, fault.Invalid.Errorf("the request must name one partition")
 	}
-	if _, err := o.drainedPartitions(r.Partition.Stream, r.Partition.Partition); err != nil {
+	if _, err := u.drainedPartitions(r.Partition.Stream, r.Partition.Partition); err != nil {
 		return api.SkipMatchingResponse{}, err
 	}
-	return askDrainer(ctx, o, r.Partition, r, o.skipMatchingLocal, api.SkipMatchingLocal.Send)
+	return askDrainer(ctx, u, r.Partition, r, u.skipMatchingLocal, api.SkipMatchingLocal.Send)
 }
 
-func (o *Upstream) skipMatchingLocal(ctx context.Context, r api.SkipMatchingRequest) (response api.SkipMatchingResponse, err error) {
-	if o.Drain == nil {
+func (u *Upstream) skipMatchingLocal(ctx context.Context, r api.SkipMatchingRequest) (response api.SkipMatchingResponse, err error) {
+	if u.Drain == nil {
 		return response, api.ErrNoUplink
 	}
-	if !o.Cursors.isLocal(r.Partition) {
-		if err := o.site.CheckMajority(); err != nil {
+	if !u.Cursors.isLocal(r.Partition) {
+		if err := u.site.CheckMajority(); err != nil {
 			return response, err
 		}
 	}
-	response.Cursor, err = o.Drain.SkipMatching(ctx, r.Partition, r.Filter, r.Reason)
+	response.Cursor, err = u.Drain.SkipMatching(ctx, r.Partition, r.Filter, r.Reason)
 	return response, err
 }
 

@@ -16,56 +16,56 @@ import (
 )
 
 // Describe adds the uplink, the streams with their backlog, and the dead-letter queue to d.
-func (o *Upstream) Describe(d *api.Document) {
-	d.Uplink, d.Streams = o.uplinkStatus(time.Now())
-	d.Storage.AddLosses(o.dlq.losses())
-	d.PossibleDuplicates = drain.LoadPossibleDuplicates(notes{o.store})
-	d.Restamped = drain.LoadRestamped(notes{o.store})
-	o.describeDLQ(d)
-	d.Delivery = o.delivery(d, time.Now())
+func (u *Upstream) Describe(d *api.Document) {
+	d.Uplink, d.Streams = u.uplinkStatus(time.Now())
+	d.Storage.AddLosses(u.dlq.losses())
+	d.PossibleDuplicates = drain.LoadPossibleDuplicates(notes{u.store})
+	d.Restamped = drain.LoadRestamped(notes{u.store})
+	u.describeDLQ(d)
+	d.Delivery = u.delivery(d, time.Now())
 	d.Streams = slices.DeleteFunc(d.Streams, func(s api.Stream) bool {
 		needsAttention := s.InDLQ > 0 || s.NewlyDropped() > 0
-		return s.Undeclared && !needsAttention && o.Retirer.IsRetired(s.Name)
+		return s.Undeclared && !needsAttention && u.Retirer.IsRetired(s.Name)
 	})
 }
 
 // Dismiss dismisses the losses of the dead-letter queue.
-func (o *Upstream) Dismiss() error { return o.dlq.dismissLosses() }
+func (u *Upstream) Dismiss() error { return u.dlq.dismissLosses() }
 
 // UplinkState returns the uplink's state, as in status.Uplink.State.
-func (o *Upstream) UplinkState() string {
-	if o.Drain == nil {
+func (u *Upstream) UplinkState() string {
+	if u.Drain == nil {
 		return status.UplinkNone
 	}
-	u := o.sink.Uplink()
-	link := o.network.Link()
-	o.silence.markIfSilent(&u, link, time.Now())
-	if u.State == status.UplinkUp && o.isUnconfirmed(link) {
+	uplink := u.sink.Uplink()
+	link := u.network.Link()
+	u.silence.markIfSilent(&uplink, link, time.Now())
+	if uplink.State == status.UplinkUp && u.isUnconfirmed(link) {
 		return status.UplinkConnecting
 	}
-	return u.State
+	return uplink.State
 }
 
 // DeadLettered returns the number of records in this gateway's dead-letter queue.
-func (o *Upstream) DeadLettered() (records int64) {
-	for _, n := range o.dlq.partitions() {
+func (u *Upstream) DeadLettered() (records int64) {
+	for _, n := range u.dlq.partitions() {
 		records += n
 	}
 	return records
 }
 
 // DropsLargePackets reports whether large packets to the upstream get no response although small ones do.
-func (o *Upstream) DropsLargePackets() bool { return o.network.DropsLargePackets() }
+func (u *Upstream) DropsLargePackets() bool { return u.network.DropsLargePackets() }
 
 // uplinkStatus returns the status of the uplink, and of all streams.
-func (o *Upstream) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
+func (u *Upstream) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
 	out := status.Uplink{State: status.UplinkNone}
 	drains := map[metadata.PartitionID]status.PartitionDrain{}
-	if o.Drain != nil {
-		s := o.Drain.Status()
+	if u.Drain != nil {
+		s := u.Drain.Status()
 		out = s.Uplink
-		out.Kind = o.config.Uplink.Upstream()
-		o.addLink(&out)
+		out.Kind = u.config.Uplink.Upstream()
+		u.addLink(&out)
 		if out.State == status.UplinkUp {
 			out.LastError = "" // it was from a previous connection
 		}
@@ -74,11 +74,11 @@ func (o *Upstream) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
 		}
 	}
 	streams := []api.Stream{}
-	for _, c := range o.streams() {
-		s := o.streamStatus(c, &out, drains, now)
-		if metadata.IsOrphan(c.Name) || o.site.IsOutside() {
+	for _, c := range u.streams() {
+		s := u.streamStatus(c, &out, drains, now)
+		if metadata.IsOrphan(c.Name) || u.site.IsOutside() {
 			hasDropped := slices.ContainsFunc(s.Partitions, func(p api.Partition) bool { return p.NewlyDropped > 0 })
-			if s.Backlog.Records == 0 && !hasDropped && !o.hasUncountedRecords(c.Name) {
+			if s.Backlog.Records == 0 && !hasDropped && !u.hasUncountedRecords(c.Name) {
 				continue
 			}
 			s.Origin = metadata.Origin(c.Name)
@@ -90,13 +90,13 @@ func (o *Upstream) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
 
 // streams returns the site's streams, followed by the streams that are orphaned, or will be when this gateway
 // joins its site.
-func (o *Upstream) streams() (all []metadata.StreamConfig) {
-	for _, c := range o.site.Streams() {
-		all = append(all, o.site.EffectiveConfig(c))
+func (u *Upstream) streams() (all []metadata.StreamConfig) {
+	for _, c := range u.site.Streams() {
+		all = append(all, u.site.EffectiveConfig(c))
 	}
-	for _, c := range o.store.Streams() {
-		isOrphan := metadata.IsOrphan(c.Name) || (o.site.IsOutside() && !metadata.IsReserved(c.Name))
-		listed := metadata.IsAdopted(c.Name) && o.site.Image().Streams[c.Name] != nil
+	for _, c := range u.store.Streams() {
+		isOrphan := metadata.IsOrphan(c.Name) || (u.site.IsOutside() && !metadata.IsReserved(c.Name))
+		listed := metadata.IsAdopted(c.Name) && u.site.Image().Streams[c.Name] != nil
 		if isOrphan && !listed {
 			all = append(all, c)
 		}
@@ -104,32 +104,32 @@ func (o *Upstream) streams() (all []metadata.StreamConfig) {
 	return all
 }
 
-func (o *Upstream) streamStatus(c metadata.StreamConfig, u *status.Uplink, drains map[metadata.PartitionID]status.PartitionDrain, now time.Time) api.Stream {
+func (u *Upstream) streamStatus(c metadata.StreamConfig, uplink *status.Uplink, drains map[metadata.PartitionID]status.PartitionDrain, now time.Time) api.Stream {
 	out := api.Stream{Name: c.Name, Lane: c.Lane, SiteOnly: !c.Drains(), Backlog: api.Backlog{OldestSeconds: -1}, Partitions: []api.Partition{}}
-	out.Undeclared = o.Retirer.isUndeclared(o.site.Image(), c.Name)
+	out.Undeclared = u.Retirer.isUndeclared(u.site.Image(), c.Name)
 	for n := range c.Partitions {
 		id := metadata.PartitionID{Stream: c.Name, Partition: n}
 		p := api.Partition{Partition: n, Backlog: api.Backlog{OldestSeconds: -1}, PartitionDrain: status.PartitionDrain{Cursor: -1}}
-		if log := o.store.Log(id); log != nil {
+		if log := u.store.Log(id); log != nil {
 			if d, ok := drains[id]; ok {
 				p.PartitionDrain = d
 			}
 			p.StartOffset = log.StartOffset()
 			p.HighWatermark = log.HighWatermark()
 			p.EndOffset = log.EndOffset()
-			if o.site.IsOutside() {
+			if u.site.IsOutside() {
 				p.HighWatermark = p.EndOffset // there is no leader, and the drain sends all records
 			}
 			p.Dropped = log.Dropped()
 			p.NewlyDropped = log.NewlyDropped()
 			p.DroppedSeconds = log.SinceDrop().Seconds()
-			p.Backlog = o.backlog(log, &p, now)
-			if drain.MayLinger(c.Name, c.Lane) && o.isLingering(u, log, &p) {
+			p.Backlog = u.backlog(log, &p, now)
+			if drain.MayLinger(c.Name, c.Lane) && u.isLingering(uplink, log, &p) {
 				p.Backlog.Lingering = p.Backlog.Records
 			}
 		}
-		if metadata.IsAdopted(c.Name) && !o.hasInSyncCopy(id) {
-			if x, known := o.site.Image().Drains[id]; known {
+		if metadata.IsAdopted(c.Name) && !u.hasInSyncCopy(id) {
+			if x, known := u.site.Image().Drains[id]; known {
 				p.Backlog.Records = x.Backlog
 			}
 		}
@@ -143,27 +143,27 @@ func (o *Upstream) streamStatus(c metadata.StreamConfig, u *status.Uplink, drain
 
 // hasUncountedRecords reports whether a replica of an adopted stream has records here that its backlog omits: those
 // that the site has continued without, or those above a high watermark that a restart has set back.
-func (o *Upstream) hasUncountedRecords(stream string) bool {
-	return metadata.IsAdopted(stream) && slices.ContainsFunc(o.cfg.Replicas.Views(), func(v replica.View) bool {
+func (u *Upstream) hasUncountedRecords(stream string) bool {
+	return metadata.IsAdopted(stream) && slices.ContainsFunc(u.cfg.Replicas.Views(), func(v replica.View) bool {
 		return v.Partition.Stream == stream && (v.Diverged > 0 || v.MaybeAcked > 0)
 	})
 }
 
 // hasInSyncCopy reports whether this gateway has an in-sync replica of a partition.
-func (o *Upstream) hasInSyncCopy(id metadata.PartitionID) bool {
-	_, inSync := o.cfg.Replicas.Readable(id)
+func (u *Upstream) hasInSyncCopy(id metadata.PartitionID) bool {
+	_, inSync := u.cfg.Replicas.Readable(id)
 	return inSync
 }
 
 // backlog returns the records of a partition that have not reached the upstream yet.
-func (o *Upstream) backlog(log *segstore.Log, p *api.Partition, now time.Time) api.Backlog {
+func (u *Upstream) backlog(log *segstore.Log, p *api.Partition, now time.Time) api.Backlog {
 	first := max(p.StartOffset, p.Cursor, log.Released())
-	isStale := o.isCursorStale(log, p, first)
+	isStale := u.isCursorStale(log, p, first)
 	if isStale {
 		first = log.MaxReleased()
 	}
 	b := api.Backlog{Records: max(0, p.HighWatermark-first), OldestSeconds: -1}
-	if !o.isForUpstream(log) {
+	if !u.isForUpstream(log) {
 		b.Records = 0
 	}
 	if p.Cursor >= 0 { // records between two of the drain's flows are already upstream
@@ -174,7 +174,7 @@ func (o *Upstream) backlog(log *segstore.Log, p *api.Partition, now time.Time) a
 	}
 	b.AtMost = isStale || p.LagIsBound
 	b.Bytes = int64(float64(log.Bytes()) * float64(b.Records) / float64(p.HighWatermark-p.StartOffset))
-	if at := o.recordTime(log, first); !at.IsZero() {
+	if at := u.recordTime(log, first); !at.IsZero() {
 		b.OldestSeconds = max(0, now.Sub(at).Seconds())
 	}
 	return b
@@ -182,10 +182,10 @@ func (o *Upstream) backlog(log *segstore.Log, p *api.Partition, now time.Time) a
 
 // isLingering reports whether a partition's undrained records are just a trickle that is waiting for the next request,
 // or for its response. It goes by their number and age, since a follower knows no more than that.
-func (o *Upstream) isLingering(u *status.Uplink, log *segstore.Log, p *api.Partition) bool {
+func (u *Upstream) isLingering(uplink *status.Uplink, log *segstore.Log, p *api.Partition) bool {
 	const responseTime = 2 * time.Second
-	linger := o.config.Uplink.Linger
-	lingers := linger > 0 && u.Kind == config.UpstreamKafka && u.State == status.UplinkUp
+	linger := u.config.Uplink.Linger
+	lingers := linger > 0 && uplink.Kind == config.UpstreamKafka && uplink.State == status.UplinkUp
 	isDraining := slices.Contains([]string{"", status.DrainIdle, status.DrainActive}, p.State)
 	isTrickle := float64(p.Backlog.Records) <= drain.TrickleRate*(linger+responseTime).Seconds()
 	if !lingers || !isDraining || !isTrickle {
@@ -197,12 +197,12 @@ func (o *Upstream) isLingering(u *status.Uplink, log *segstore.Log, p *api.Parti
 
 // isCursorStale reports whether the released offset has moved back to cursor only because a new drainer has started
 // from the site's checkpoint, which can be minutes old. It also moves back if the upstream has lost records.
-func (o *Upstream) isCursorStale(log *segstore.Log, p *api.Partition, cursor int64) bool {
+func (u *Upstream) isCursorStale(log *segstore.Log, p *api.Partition, cursor int64) bool {
 	isCertain := p.Cursor >= 0 && !p.LagIsBound
 	if isCertain || log.MaxReleased() <= cursor || metadata.IsOrphan(log.Partition().Stream) {
 		return false
 	}
-	return !drain.IsRewound(o.store.State().Get(drain.StateKey(log.Partition()))) // see SaveCursors
+	return !drain.IsRewound(u.store.State().Get(drain.StateKey(log.Partition()))) // see SaveCursors
 }
 
 // timeCache holds the time of one record for each partition, so that the status of an idle log reads nothing.
@@ -226,8 +226,8 @@ func (c *timeCache) get(p metadata.PartitionID, offset int64, read func() time.T
 }
 
 // recordTime returns the time of the record at an offset, or zero if it can't be read.
-func (o *Upstream) recordTime(log *segstore.Log, offset int64) time.Time {
-	return o.ages.get(log.Partition(), offset, func() time.Time {
+func (u *Upstream) recordTime(log *segstore.Log, offset int64) time.Time {
+	return u.ages.get(log.Partition(), offset, func() time.Time {
 		first, _ := batchTimes(log, offset)
 		return first
 	})

@@ -114,54 +114,54 @@ func newUpstream(c Config) *Upstream {
 	return o
 }
 
-func (o *Upstream) open() error {
-	journal := o.cfg.Journal
+func (u *Upstream) open() error {
+	journal := u.cfg.Journal
 	journal.SegmentBytes = segstore.DefaultSegmentBytes // fits any batch; three of the largest segments would use 192 MiB for one record
-	o.dlq = openDLQ(journal)
-	if err := o.startSessions(o.store.Logs()); err != nil {
+	u.dlq = openDLQ(journal)
+	if err := u.startSessions(u.store.Logs()); err != nil {
 		return err
 	}
-	if err := o.releaseDrained(); err != nil {
+	if err := u.releaseDrained(); err != nil {
 		return err
 	}
-	return o.openDrain()
+	return u.openDrain()
 }
 
-func (o *Upstream) openDrain() error {
-	sink, err := o.newSink()
+func (u *Upstream) openDrain() error {
+	sink, err := u.newSink()
 	if err != nil {
 		return err
 	}
-	o.sink = sink
-	o.limiter = o.newLimiter(sink)
+	u.sink = sink
+	u.limiter = u.newLimiter(sink)
 	if sink == nil {
 		return nil
 	}
-	o.Drain = drain.New(o.drainConfig())
-	o.Cursors.drainer = logDrainer{o.Drain, o}    // a cycle: the drain keeps its state in the cursors, which give it its logs
-	o.advanceRetries()                            // before other logs can add to the DLQ; see removeUndrained
-	o.Cursors.update()                            // a standalone gateway has already assigned its partitions
-	return o.Orphans.Update(context.Background()) // before newer logs are drained
+	u.Drain = drain.New(u.drainConfig())
+	u.Cursors.drainer = logDrainer{u.Drain, u}    // a cycle: the drain keeps its state in the cursors, which give it its logs
+	u.advanceRetries()                            // before other logs can add to the DLQ; see removeUndrained
+	u.Cursors.update()                            // a standalone gateway has already assigned its partitions
+	return u.Orphans.Update(context.Background()) // before newer logs are drained
 }
 
 // Start calls start for each component of the uplink. Each runs until its context is canceled.
-func (o *Upstream) Start(start part.StartFunc) {
-	start(part.OrphanedLogs, o.Orphans.Run)
-	if o.Drain == nil {
+func (u *Upstream) Start(start part.StartFunc) {
+	start(part.OrphanedLogs, u.Orphans.Run)
+	if u.Drain == nil {
 		return
 	}
-	start(part.Drain, o.Drain.Run)
-	start(part.Retries, o.retryDeadLettered)
-	start(part.DrainAssignments, o.Cursors.Run)
+	start(part.Drain, u.Drain.Run)
+	start(part.Retries, u.retryDeadLettered)
+	start(part.DrainAssignments, u.Cursors.Run)
 }
 
 // Poll must be called every few seconds. It lets the limiter notice a new hour or day, and monitors the link
 // and the backlog.
-func (o *Upstream) Poll() {
-	if o.Drain != nil {
-		o.pollLink()
+func (u *Upstream) Poll() {
+	if u.Drain != nil {
+		u.pollLink()
 	}
-	o.limiter.Poll()
+	u.limiter.Poll()
 }
 
 // flushTimeout leaves time for the last report within the limit for a stage of the shutdown.
@@ -169,21 +169,21 @@ const flushTimeout = 5 * time.Second
 
 // Flush sends the records that are lingering, and waits up to flushTimeout until they have arrived. Call it once, when
 // the gateway stops.
-func (o *Upstream) Flush() {
-	if o.Drain == nil {
+func (u *Upstream) Flush() {
+	if u.Drain == nil {
 		return
 	}
 	var d api.Document
-	_, d.Streams = o.uplinkStatus(time.Now())
-	o.Drain.EndLinger()
+	_, d.Streams = u.uplinkStatus(time.Now())
+	u.Drain.EndLinger()
 	deadline := time.Now().Add(flushTimeout)
 	for s, p := range d.Partitions() {
 		for p.Backlog.Lingering > 0 {
-			if next, isHere := o.Drain.Cursor(s.ID(p)); !isHere || next >= p.HighWatermark {
+			if next, isHere := u.Drain.Cursor(s.ID(p)); !isHere || next >= p.HighWatermark {
 				break
 			}
 			if time.Now().After(deadline) {
-				o.log.Warn("the upstream has not acknowledged the last records in time: they stay in the backlog", "partition", s.ID(p))
+				u.log.Warn("the upstream has not acknowledged the last records in time: they stay in the backlog", "partition", s.ID(p))
 				break
 			}
 			time.Sleep(10 * time.Millisecond)
@@ -192,33 +192,33 @@ func (o *Upstream) Flush() {
 }
 
 // SaveCounts saves the uplink's byte counts in the journal. Call it before the journal is closed.
-func (o *Upstream) SaveCounts() { o.limiter.Close() }
+func (u *Upstream) SaveCounts() { u.limiter.Close() }
 
 // Close closes the dead-letter queue.
-func (o *Upstream) Close() error { return o.dlq.close() }
+func (u *Upstream) Close() error { return u.dlq.close() }
 
 // AddStream starts the producer sessions of a stream that was created after Open, unless there is a drain to
 // do that.
-func (o *Upstream) AddStream(name string) error {
-	if o.Drain != nil {
+func (u *Upstream) AddStream(name string) error {
+	if u.Drain != nil {
 		return nil
 	}
-	return o.startSessions(slices.DeleteFunc(o.store.Logs(), func(log *segstore.Log) bool { return log.Partition().Stream != name }))
+	return u.startSessions(slices.DeleteFunc(u.store.Logs(), func(log *segstore.Log) bool { return log.Partition().Stream != name }))
 }
 
 // isForUpstream reports whether a log's records go upstream.
-func (o *Upstream) isForUpstream(log *segstore.Log) bool {
-	c, _ := o.store.Stream(log.Partition().Stream)
+func (u *Upstream) isForUpstream(log *segstore.Log) bool {
+	c, _ := u.store.Stream(log.Partition().Stream)
 	return c.Drains()
 }
 
 // addDrain adds a log to the drain, after removing any batches from the dead-letter queue that the drain will
 // send again.
-func (o *Upstream) addDrain(log drain.Log, session drain.ProducerSession) error {
-	if err := o.dlq.removeUndrained(log, o.Cursors); err != nil {
-		o.log.Warn("a dead-lettered record may be sent twice", incident.Duplicates.Attr(), "partition", log.Partition(), "error", err)
+func (u *Upstream) addDrain(log drain.Log, session drain.ProducerSession) error {
+	if err := u.dlq.removeUndrained(log, u.Cursors); err != nil {
+		u.log.Warn("a dead-lettered record may be sent twice", incident.Duplicates.Attr(), "partition", log.Partition(), "error", err)
 	}
-	return o.Drain.Add(log, session)
+	return u.Drain.Add(log, session)
 }
 
 // logDrainer is the drain, with addDrain in place of its Add.
@@ -232,8 +232,8 @@ func (d logDrainer) Add(log drain.Log, session drain.ProducerSession) error {
 }
 
 // stream returns the config in effect for a stream, or the zero value if there is no such stream.
-func (o *Upstream) stream(name string) metadata.StreamConfig {
-	c, _ := o.site.Stream(name)
+func (u *Upstream) stream(name string) metadata.StreamConfig {
+	c, _ := u.site.Stream(name)
 	return c
 }
 
@@ -241,16 +241,16 @@ func (o *Upstream) stream(name string) metadata.StreamConfig {
 // records. The disk may be a copy, and its new records must not get the same producer IDs as those of another
 // copy. This is done even without an uplink, which may be configured after the disk was copied. All copies
 // then send the records that they share under the same producer IDs.
-func (o *Upstream) startSessions(logs []*segstore.Log) error {
-	if !o.site.IsStandalone() {
+func (u *Upstream) startSessions(logs []*segstore.Log) error {
+	if !u.site.IsStandalone() {
 		return nil
 	}
 	for _, log := range logs {
 		if stream := log.Partition().Stream; metadata.IsTable(stream) || metadata.IsGatewayLocal(stream) {
 			continue
 		}
-		session := drain.ProducerSession{Epoch: log.Epoch(), Standalone: true, StoreID: fmt.Sprintf("%x", o.store.ID())}
-		if _, err := storedDrainer(log, o.Cursors, session); err != nil {
+		session := drain.ProducerSession{Epoch: log.Epoch(), Standalone: true, StoreID: fmt.Sprintf("%x", u.store.ID())}
+		if _, err := storedDrainer(log, u.Cursors, session); err != nil {
 			return err
 		}
 	}
@@ -258,46 +258,46 @@ func (o *Upstream) startSessions(logs []*segstore.Log) error {
 }
 
 // codecFor returns the codec of a stream. An orphaned stream uses the codec of its origin.
-func (o *Upstream) codecFor(stream string) metadata.Codec {
-	return o.stream(metadata.Origin(stream)).Codec
+func (u *Upstream) codecFor(stream string) metadata.Codec {
+	return u.stream(metadata.Origin(stream)).Codec
 }
 
 // addPossibleDuplicates stores a range of records for the POSSIBLE_DUPLICATES warning. A failed write does not stop the
 // drain; the status still shows the range until the next restart.
-func (o *Upstream) addPossibleDuplicates(u status.InDoubtRange) {
-	if err := drain.AddPossibleDuplicates(notes{o.store}, u); err != nil {
-		o.log.Warn("possible duplicates can't be stored", "stream", u.Stream, "partition", u.Partition, "first", u.First, "last", u.Last, "error", err)
+func (u *Upstream) addPossibleDuplicates(uplink status.InDoubtRange) {
+	if err := drain.AddPossibleDuplicates(notes{u.store}, uplink); err != nil {
+		u.log.Warn("possible duplicates can't be stored", "stream", uplink.Stream, "partition", uplink.Partition, "first", uplink.First, "last", uplink.Last, "error", err)
 	}
 }
 
 // addRestamped counts records for the warning TIMESTAMPS_REPLACED. As in addPossibleDuplicates, a failed write
 // does not stop the drain.
-func (o *Upstream) addRestamped(p metadata.PartitionID, records int64) {
-	if err := drain.AddRestamped(notes{o.store}, p, records); err != nil {
-		o.log.Warn("the count of replaced timestamps can't be stored", "partition", p, "records", records, "error", err)
+func (u *Upstream) addRestamped(p metadata.PartitionID, records int64) {
+	if err := drain.AddRestamped(notes{u.store}, p, records); err != nil {
+		u.log.Warn("the count of replaced timestamps can't be stored", "partition", p, "records", records, "error", err)
 	}
 }
 
-func (o *Upstream) drainConfig() drain.Config {
+func (u *Upstream) drainConfig() drain.Config {
 	c := drain.Config{
-		Sink: o.sink, State: o.Cursors, DLQ: o.dlq, Limiter: o.limiter,
-		Shaper: rebatch.New(rebatch.Config{BootAt: o.cfg.Time.BootAt}), ExpectsTime: o.cfg.Time.ExpectsTime,
-		Linger: o.config.Uplink.Linger, Envelope: o.config.Uplink.Envelope, AddsIDs: o.config.MQTT.HasHeader(record.HeaderID), Logger: o.log,
-		CutOff: o.Cursors.IsCutOff, AwaitsOlder: o.Orphans.AwaitsOlder, Repairer: o.cfg.Replicas.Repairer(),
-		LaneFor:              func(stream string) string { return o.stream(metadata.Origin(stream)).Lane },
-		IsUndeclared:         o.Retirer.IsUndeclaredHere,
-		OnRestamped:          o.addRestamped,
-		CodecFor:             o.codecFor,
-		OnPossibleDuplicates: o.addPossibleDuplicates,
+		Sink: u.sink, State: u.Cursors, DLQ: u.dlq, Limiter: u.limiter,
+		Shaper: rebatch.New(rebatch.Config{BootAt: u.cfg.Time.BootAt}), ExpectsTime: u.cfg.Time.ExpectsTime,
+		Linger: u.config.Uplink.Linger, Envelope: u.config.Uplink.Envelope, AddsIDs: u.config.MQTT.HasHeader(record.HeaderID), Logger: u.log,
+		CutOff: u.Cursors.IsCutOff, AwaitsOlder: u.Orphans.AwaitsOlder, Repairer: u.cfg.Replicas.Repairer(),
+		LaneFor:              func(stream string) string { return u.stream(metadata.Origin(stream)).Lane },
+		IsUndeclared:         u.Retirer.IsUndeclaredHere,
+		OnRestamped:          u.addRestamped,
+		CodecFor:             u.codecFor,
+		OnPossibleDuplicates: u.addPossibleDuplicates,
 		OnCursor: func(p metadata.PartitionID, offset int64) {
 			if metadata.IsRetry(p.Stream) {
-				o.dlq.wake()
+				u.dlq.wake()
 				return
 			}
-			o.cfg.Replicas.SetCursor(o.store.Log(p), offset)
+			u.cfg.Replicas.SetCursor(u.store.Log(p), offset)
 		},
 	}
-	if o.config.Uplink.Order == config.OrderLiveFirst {
+	if u.config.Uplink.Order == config.OrderLiveFirst {
 		c.Order = drain.OrderLiveFirst
 	}
 	return c
@@ -305,13 +305,13 @@ func (o *Upstream) drainConfig() drain.Config {
 
 // newLimiter returns the limiter that enforces the uplink's rate, schedule and daily budget. It reads the
 // sink's state to ramp up after an outage.
-func (o *Upstream) newLimiter(sink drain.Sink) *pace.Limiter {
-	u := &o.config.Uplink
-	counts := paceStore{o.store.State(), o.log}
+func (u *Upstream) newLimiter(sink drain.Sink) *pace.Limiter {
+	uplink := &u.config.Uplink
+	counts := paceStore{u.store.State(), u.log}
 	return pace.New(pace.Config{
-		BytesPerSecond: u.BytesPerSecond, LiveFirst: u.Order == config.OrderLiveFirst,
-		Schedule: u.Schedule, DailyBytes: u.DailyBytes, RampUp: o.config.Internal.RampUp,
-		Load: counts.load, Save: counts.save, Wire: o.traffic, Now: o.cfg.Now,
+		BytesPerSecond: uplink.BytesPerSecond, LiveFirst: uplink.Order == config.OrderLiveFirst,
+		Schedule: uplink.Schedule, DailyBytes: uplink.DailyBytes, RampUp: u.config.Internal.RampUp,
+		Load: counts.load, Save: counts.save, Wire: u.traffic, Now: u.cfg.Now,
 		Uplink: func() (time.Time, bool) {
 			if sink == nil {
 				return time.Time{}, false
@@ -324,36 +324,36 @@ func (o *Upstream) newLimiter(sink drain.Sink) *pace.Limiter {
 
 // releaseDrained sets each log's released offset at startup, so that retention can delete drained
 // records. It runs before the drain and the replicas, which own that offset afterward.
-func (o *Upstream) releaseDrained() error {
-	for _, log := range o.store.Logs() {
-		if !o.isForUpstream(log) {
+func (u *Upstream) releaseDrained() error {
+	for _, log := range u.store.Logs() {
+		if !u.isForUpstream(log) {
 			continue
 		}
-		if !o.Cursors.isLocal(log.Partition()) && !o.site.IsOutside() {
-			if err := restoreReleased(o.store, log); err != nil {
+		if !u.Cursors.isLocal(log.Partition()) && !u.site.IsOutside() {
+			if err := restoreReleased(u.store, log); err != nil {
 				return err
 			}
 			continue
 		}
-		d, err := storedDrainer(log, o.store.State(), drain.ProducerSession{Epoch: drain.EpochStored})
+		d, err := storedDrainer(log, u.store.State(), drain.ProducerSession{Epoch: drain.EpochStored})
 		if err != nil {
 			return err
 		}
 		next, _ := d.Cursor(log.Partition())
 		log.Release(next)
 	}
-	if !o.site.IsStandalone() {
+	if !u.site.IsStandalone() {
 		return nil
 	}
-	return o.store.SetWithoutReplicas()
+	return u.store.SetWithoutReplicas()
 }
 
 // drainsHere reports whether this gateway drains a partition.
-func (o *Upstream) drainsHere(p metadata.PartitionID) bool {
-	if o.Drain == nil {
+func (u *Upstream) drainsHere(p metadata.PartitionID) bool {
+	if u.Drain == nil {
 		return false
 	}
-	_, ok := o.Drain.Cursor(p)
+	_, ok := u.Drain.Cursor(p)
 	return ok
 }
 

@@ -34,15 +34,15 @@ type faultyUpstream struct {
 }
 
 // reject makes the upstream respond to one kind of request with an error until it is repaired.
-func (c *faultyUpstream) reject(key kmsg.Key, err *kerr.Error) {
-	c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{key}, Err: err, Count: -1, When: func(kmsg.Request) bool { return !c.repaired.Load() }})
+func (u *faultyUpstream) reject(key kmsg.Key, err *kerr.Error) {
+	u.fake.Fault(kfake.Fault{Keys: []kmsg.Key{key}, Err: err, Count: -1, When: func(kmsg.Request) bool { return !u.repaired.Load() }})
 }
 
 // ignore makes the upstream ignore one kind of request until it is repaired.
-func (c *faultyUpstream) ignore(key kmsg.Key) {
-	c.fake.ControlKey(int16(key), func(kmsg.Request) (kmsg.Response, error, bool) {
-		c.fake.KeepControl()
-		if c.repaired.Load() {
+func (u *faultyUpstream) ignore(key kmsg.Key) {
+	u.fake.ControlKey(int16(key), func(kmsg.Request) (kmsg.Response, error, bool) {
+		u.fake.KeepControl()
+		if u.repaired.Load() {
 			return nil, nil, false
 		}
 		return nil, nil, true
@@ -141,12 +141,12 @@ func newFaultyUpstream(t *testing.T) *faultyUpstream {
 
 // checkWarning drains a log upstream, and checks the warning after a minute. Then it repairs the upstream,
 // and checks that the warning clears.
-func (c *faultyUpstream) checkWarning(t *testing.T, log *sinktest.Log, bytes int, want string) {
+func (u *faultyUpstream) checkWarning(t *testing.T, log *sinktest.Log, bytes int, want string) {
 	sink, err := kafkasink.New(kafkasink.Config{Logger: sinktest.Logger(), CreateTopics: true, Client: kafka.Config{Brokers: []string{"kafka1:9092"},
 		Dial: func(ctx context.Context, _, address string) (net.Conn, error) {
-			nc, err := c.dial(ctx, address)
-			if err == nil && c.bytesPerSecond > 0 {
-				nc = slowConn{nc, c.bytesPerSecond}
+			nc, err := u.dial(ctx, address)
+			if err == nil && u.bytesPerSecond > 0 {
+				nc = slowConn{nc, u.bytesPerSecond}
 			}
 			if err != nil {
 				return nil, err
@@ -178,7 +178,7 @@ func (c *faultyUpstream) checkWarning(t *testing.T, log *sinktest.Log, bytes int
 	if !strings.Contains(got, want) || (want == "" && got != "") {
 		t.Errorf("after a minute: got warning %q, want %q", got, want)
 	}
-	c.repaired.Store(true)
+	u.repaired.Store(true)
 	g.AwaitDrained(nil, log)
 	if got := nextWarning(); got != "" {
 		t.Errorf("after all records were drained: got warning %q, want none", got)

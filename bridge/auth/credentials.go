@@ -43,33 +43,33 @@ var ErrUserRemoved = errors.New("its user was removed")
 var errPasswordChanged = errors.New("its user's password was changed")
 
 // UseCertificate records that the client authenticated as user with a certificate.
-func (l *Credentials) UseCertificate(user string) { l.user = user }
+func (c *Credentials) UseCertificate(user string) { c.user = user }
 
 // UsePassword records which password the user currently has. Call it before verifying the password, because
 // verification can take a minute and the password may change in the meantime.
-func (l *Credentials) UsePassword(accounts Accounts, user string) {
+func (c *Credentials) UsePassword(accounts Accounts, user string) {
 	if accounts != nil {
-		l.user = user
-		l.hasPassword = true
-		l.passwordID = accounts.Account(user).PasswordID
+		c.user = user
+		c.hasPassword = true
+		c.passwordID = accounts.Account(user).PasswordID
 	}
 }
 
 // Check returns an error if the user, password or certificate is no longer valid. It returns [ErrUserRemoved]
 // if the user was removed.
-func (l *Credentials) Check(accounts Accounts) error {
-	if l.Peer != nil {
-		if certErr, ok := errors.AsType[*certs.ClientError](l.Peer.Check()); ok {
+func (c *Credentials) Check(accounts Accounts) error {
+	if c.Peer != nil {
+		if certErr, ok := errors.AsType[*certs.ClientError](c.Peer.Check()); ok {
 			return errors.New(clientCertificateProblem(certErr))
 		}
 	}
-	if l.user == "" || accounts == nil {
+	if c.user == "" || accounts == nil {
 		return nil
 	}
-	switch a := accounts.Account(l.user); {
-	case a.Removed, l.hasPassword && a.PasswordID == 0:
+	switch a := accounts.Account(c.user); {
+	case a.Removed, c.hasPassword && a.PasswordID == 0:
 		return ErrUserRemoved
-	case l.hasPassword && a.PasswordID != l.passwordID:
+	case c.hasPassword && a.PasswordID != c.passwordID:
 		return errPasswordChanged
 	}
 	return nil

@@ -146,44 +146,44 @@ func (c *claim) end(kind noticeKind, reason string) {
 }
 
 // revoke cancels an unused claim. mu must be held.
-func (all *claims) revoke(c *claim) {
+func (cs *claims) revoke(c *claim) {
 	c.state = claimRevoked
-	all.remove(c)
+	cs.remove(c)
 	if !c.outcomeOnly {
-		all.put(c.key, nil)
+		cs.put(c.key, nil)
 	}
 }
 
 // remove removes a claim from the live claims. mu must be held.
-func (all *claims) remove(c *claim) {
-	all.live[c.offset] = slices.DeleteFunc(all.live[c.offset], func(other *claim) bool { return other == c })
-	if len(all.live[c.offset]) == 0 {
-		delete(all.live, c.offset)
+func (cs *claims) remove(c *claim) {
+	cs.live[c.offset] = slices.DeleteFunc(cs.live[c.offset], func(other *claim) bool { return other == c })
+	if len(cs.live[c.offset]) == 0 {
+		delete(cs.live, c.offset)
 	}
 }
 
 // entryChanged handles a change to a command's entry, which may be nil. Unused claims on a withdrawn command are
 // deleted immediately, even if the command is stuck in a queue. Otherwise its state would become unknown
 // although it was never sent.
-func (all *claims) entryChanged(offset int64, e *entry) {
-	all.resume(offset)
+func (cs *claims) entryChanged(offset int64, e *entry) {
+	cs.resume(offset)
 	if e == nil || e.Withdrawn == "" {
 		return
 	}
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	for _, c := range slices.Clone(all.live[offset]) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	for _, c := range slices.Clone(cs.live[offset]) {
 		if c.state == claimUnused && !c.outcomeOnly {
-			all.revoke(c)
+			cs.revoke(c)
 		}
 	}
 }
 
 // resume wakes the gates that may be waiting for a command to change.
-func (all *claims) resume(offset int64) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	for _, c := range all.live[offset] {
+func (cs *claims) resume(offset int64) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	for _, c := range cs.live[offset] {
 		if c.state == claimUnused {
 			c.gate.alarm.ringIfSet()
 		}
@@ -191,24 +191,24 @@ func (all *claims) resume(offset int64) {
 }
 
 // put queues a new value for a notice, or its deletion if n is nil. mu must be held.
-func (all *claims) put(key string, n *notice) {
-	queued := all.unwritten[key]
+func (cs *claims) put(key string, n *notice) {
+	queued := cs.unwritten[key]
 	switch {
 	case n != nil:
-		all.unwritten[key] = &noticeWrite{value: encode(n)}
+		cs.unwritten[key] = &noticeWrite{value: encode(n)}
 	case queued != nil && queued.first:
-		delete(all.unwritten, key)
+		delete(cs.unwritten, key)
 	default:
-		all.unwritten[key] = &noticeWrite{}
+		cs.unwritten[key] = &noticeWrite{}
 	}
-	retry.Wake(all.work)
+	retry.Wake(cs.work)
 }
 
 // putNotice locks mu and calls put. It is used for notices other than claims.
-func (all *claims) putNotice(key string, n *notice) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	all.put(key, n)
+func (cs *claims) putNotice(key string, n *notice) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	cs.put(key, n)
 }
 
 // isWithdrawn reports whether a command has a noticeWithdrawn notice, and whether that notice has reached the
@@ -254,11 +254,11 @@ func (d *Downlink) writeNotices(ctx context.Context) {
 }
 
 // due returns the next batch of notices to write.
-func (all *claims) due() map[string]*noticeWrite {
-	all.mu.Lock()
-	defer all.mu.Unlock()
+func (cs *claims) due() map[string]*noticeWrite {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
 	due := map[string]*noticeWrite{}
-	for key, w := range all.unwritten {
+	for key, w := range cs.unwritten {
 		if len(due) == changesPerWrite {
 			break
 		}

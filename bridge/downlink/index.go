@@ -87,33 +87,33 @@ func (d *Downlink) pin() {
 }
 
 // set replaces the entry at offset, or removes it if e is nil.
-func (x *index) set(offset int64, e *entry) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	topic, known := x.topics[offset]
+func (idx *index) set(offset int64, e *entry) {
+	idx.mu.Lock()
+	defer idx.mu.Unlock()
+	topic, known := idx.topics[offset]
 	if known {
-		all := x.byTopic[topic]
+		all := idx.byTopic[topic]
 		i := lowerBound(all, offset)
 		if e != nil && e.Topic == topic && e.After == all[i].After {
 			e.barrier = all[i].barrier
 			all[i] = e
 			return
 		}
-		x.byTopic[topic] = slices.Delete(all, i, i+1)
-		delete(x.topics, offset)
+		idx.byTopic[topic] = slices.Delete(all, i, i+1)
+		delete(idx.topics, offset)
 		if len(all) == 1 {
-			delete(x.byTopic, topic)
+			delete(idx.byTopic, topic)
 		}
 	}
 	if e == nil || e.StoredAt == 0 {
 		return
 	}
 	e.barrier = record.ParseBarrier(e.After)
-	all := x.byTopic[e.Topic]
-	x.topics[offset] = e.Topic
-	x.byTopic[e.Topic] = slices.Insert(all, lowerBound(all, offset), e)
+	all := idx.byTopic[e.Topic]
+	idx.topics[offset] = e.Topic
+	idx.byTopic[e.Topic] = slices.Insert(all, lowerBound(all, offset), e)
 	if e.isOpen() && !e.Retain {
-		x.fresh = append(x.fresh, offset)
+		idx.fresh = append(idx.fresh, offset)
 	}
 }
 
@@ -124,33 +124,33 @@ func lowerBound(sorted []*entry, offset int64) int {
 }
 
 // end returns the offset below which every command has an entry.
-func (x *index) end() int64 {
-	x.mu.RLock()
-	defer x.mu.RUnlock()
-	return x.next
+func (idx *index) end() int64 {
+	idx.mu.RLock()
+	defer idx.mu.RUnlock()
+	return idx.next
 }
 
 // isStale reports whether a retained command comes from a restored disk image.
-func (x *index) isStale(offset int64) bool {
-	x.mu.RLock()
-	defer x.mu.RUnlock()
-	return offset < x.stale
+func (idx *index) isStale(offset int64) bool {
+	idx.mu.RLock()
+	defer idx.mu.RUnlock()
+	return offset < idx.stale
 }
 
 // from returns up to n commands on a topic, starting at offset, along with the result of end.
-func (x *index) from(topic string, offset int64, n int) (entries []*entry, end int64) {
-	x.mu.RLock()
-	defer x.mu.RUnlock()
-	all := x.byTopic[topic]
+func (idx *index) from(topic string, offset int64, n int) (entries []*entry, end int64) {
+	idx.mu.RLock()
+	defer idx.mu.RUnlock()
+	all := idx.byTopic[topic]
 	all = all[lowerBound(all, offset):]
-	return slices.Clone(all[:min(n, len(all))]), x.next
+	return slices.Clone(all[:min(n, len(all))]), idx.next
 }
 
 // takeFresh returns the commands that have become open since the last call.
-func (x *index) takeFresh() (offsets []int64) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	offsets = x.fresh
-	x.fresh = nil
+func (idx *index) takeFresh() (offsets []int64) {
+	idx.mu.Lock()
+	defer idx.mu.Unlock()
+	offsets = idx.fresh
+	idx.fresh = nil
 	return offsets
 }

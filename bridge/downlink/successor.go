@@ -156,8 +156,8 @@ func (s *search) visit(p metadata.PartitionID, r *batch.Record) {
 }
 
 // isReplacedBy reports whether a record on the topic of a retained command is a newer retained message.
-func (c searchTarget) isReplacedBy(p metadata.PartitionID, r *batch.Record) bool {
-	barrier, ok := c.barrier.In(p)
+func (t searchTarget) isReplacedBy(p metadata.PartitionID, r *batch.Record) bool {
+	barrier, ok := t.barrier.In(p)
 	isNewer := ok && barrier <= r.Offset
 	return isNewer && record.IsRetained(r) && !record.IsCopy(r)
 }

@@ -14,17 +14,17 @@ type ackedRange struct {
 }
 
 // IsZero lets msgpack omit an empty range.
-func (p ackedRange) IsZero() bool { return p == ackedRange{} }
+func (r ackedRange) IsZero() bool { return r == ackedRange{} }
 
 // covers reports whether log contains any of the acknowledged records at an offset in [from, to). Two logs
 // that have a record of the same epoch at the same offset are identical up to that offset.
-func (p ackedRange) covers(log Log, from, to int64) bool {
-	from, to = max(from, p.From), min(to, p.To)
+func (r ackedRange) covers(log Log, from, to int64) bool {
+	from, to = max(from, r.From), min(to, r.To)
 	if from >= to {
 		return false
 	}
-	epoch, end := log.EndOffsetForEpoch(p.Epoch)
-	return epoch == p.Epoch && from < end
+	epoch, end := log.EndOffsetForEpoch(r.Epoch)
+	return epoch == r.Epoch && from < end
 }
 
 // store copies the flow's cursor into the checkpoint and updates the partition's last acknowledged range from

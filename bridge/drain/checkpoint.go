@@ -113,9 +113,9 @@ func newCheckpoint(start int64) checkpoint {
 }
 
 // validate returns an error if the checkpoint is invalid. Flows must be in offset order and must not overlap.
-func (r *checkpoint) validate() error {
+func (c *checkpoint) validate() error {
 	prevEnd := int64(0)
-	for _, f := range r.Older {
+	for _, f := range c.Older {
 		if err := f.validate(); err != nil {
 			return err
 		}
@@ -124,7 +124,7 @@ func (r *checkpoint) validate() error {
 		}
 		prevEnd = f.End
 	}
-	return r.Live.validate()
+	return c.Live.validate()
 }
 
 // DecodeCursor returns the live flow's cursor from an encoded checkpoint. It returns an error if the

@@ -93,11 +93,11 @@ func unpackRanges(stored []storedRange, live Target) (all []flowState) {
 // encode returns the on-disk form of the checkpoint. If that is too large, it drops the ledger, the fork, the oldest
 // drained ranges and the oldest seeds, in that order, because a rejected write would stop the drain. This only happens
 // with many targets that have long names.
-func (r *checkpoint) encode() []byte {
-	s := storedCheckpoint{checkpoint: *r, Pending: packRanges(r.Older, r.Live.Target), Done: packRanges(r.Drained, r.Live.Target)}
+func (c *checkpoint) encode() []byte {
+	s := storedCheckpoint{checkpoint: *c, Pending: packRanges(c.Older, c.Live.Target), Done: packRanges(c.Drained, c.Live.Target)}
 	for {
 		s.Masks = nil
-		for _, f := range slices.Concat(r.Older, r.Drained[len(r.Drained)-len(s.Done):]) {
+		for _, f := range slices.Concat(c.Older, c.Drained[len(c.Drained)-len(s.Done):]) {
 			if !f.Mask.IsZero() {
 				s.Masks = append(s.Masks, storedMask{From: f.From, End: f.End, Mask: f.Mask})
 			}

@@ -109,11 +109,11 @@ func (d *duplicateRange) with(later *duplicateRange) *duplicateRange {
 // The previous site has the acknowledged records at the same offsets. It sends them under the same producer
 // IDs if its cursor already included their session. The IDs of later sessions are derived separately on each
 // side, from seeds that may differ.
-func (r *checkpoint) orphanDuplicates(log Log, acked int64) *duplicateRange {
-	if !r.Seeds.AreShared {
+func (c *checkpoint) orphanDuplicates(log Log, acked int64) *duplicateRange {
+	if !c.Seeds.AreShared {
 		return nil // a standalone gateway's log; copies of its disk use the same IDs
 	}
-	from := max(log.StartOffset(), min(acked, r.sessionEnd(log)))
+	from := max(log.StartOffset(), min(acked, c.sessionEnd(log)))
 	d := &duplicateRange{From: from, To: log.EndOffset(), Doubt: DoubtOrphaned}
 	if d.From >= d.To {
 		return nil

@@ -33,9 +33,9 @@ type fork struct {
 // newFork returns the fork for a producer session that has just started. previous is the checkpoint before the
 // session, and end is the offset after the last record of the previous live flow's session. It returns nil if
 // the new live flow also covers records from other sessions.
-func (r *checkpoint) newFork(previous *checkpoint, end int64, log Log) *fork {
-	k := &fork{At: r.Live.From, Abandoned: r.Counts.Abandoned, UnknownEnd: previous.UnknownEnd}
-	if _, earlier := log.EndOffsetForEpoch(r.Live.LogEpoch - 1); earlier > k.At {
+func (c *checkpoint) newFork(previous *checkpoint, end int64, log Log) *fork {
+	k := &fork{At: c.Live.From, Abandoned: c.Counts.Abandoned, UnknownEnd: previous.UnknownEnd}
+	if _, earlier := log.EndOffsetForEpoch(c.Live.LogEpoch - 1); earlier > k.At {
 		return nil
 	}
 	k.Omissions = slices.DeleteFunc(slices.Clone(previous.Ledger.Omissions), func(o status.Omission) bool { return o.To <= k.At })
@@ -51,14 +51,14 @@ func (r *checkpoint) newFork(previous *checkpoint, end int64, log Log) *fork {
 }
 
 // isUnused reports whether the live flow's session has a fork and has not yet sent or discarded any record.
-func (r *checkpoint) isUnused() bool {
-	beginsAtFork := r.Fork != nil && r.Live.From == r.Fork.At
-	return beginsAtFork && r.Live.reached() == r.Fork.At && !r.Live.InDoubt
+func (c *checkpoint) isUnused() bool {
+	beginsAtFork := c.Fork != nil && c.Live.From == c.Fork.At
+	return beginsAtFork && c.Live.reached() == c.Fork.At && !c.Live.InDoubt
 }
 
 // ranges returns the drained and undrained ranges, oldest first.
-func (r *checkpoint) ranges() []flowState {
-	all := slices.Concat(r.Drained, r.Older)
+func (c *checkpoint) ranges() []flowState {
+	all := slices.Concat(c.Drained, c.Older)
 	slices.SortFunc(all, flowState.compare)
 	return all
 }
@@ -66,17 +66,17 @@ func (r *checkpoint) ranges() []flowState {
 // undoSession makes the flow before the fork the live flow again if log has records from earlier sessions
 // beyond the fork. It does the same if log ends before the fork of an unused session, because a checkpoint
 // can hold only one fork.
-func (r *checkpoint) undoSession(log Log) {
-	k := r.Fork
+func (c *checkpoint) undoSession(log Log) {
+	k := c.Fork
 	if k == nil {
 		return
 	}
-	_, earlier := log.EndOffsetForEpoch(r.Live.LogEpoch - 1)
-	shorter := max(r.sessionEnd(log), log.StartOffset()) < k.At
-	if earlier <= k.At && !(shorter && r.isUnused()) {
+	_, earlier := log.EndOffsetForEpoch(c.Live.LogEpoch - 1)
+	shorter := max(c.sessionEnd(log), log.StartOffset()) < k.At
+	if earlier <= k.At && !(shorter && c.isUnused()) {
 		return
 	}
-	u := *r
+	u := *c
 	u.Fork = nil
 	u.Counts.Abandoned = k.Abandoned
 	u.removeMissing(k.At, 0) // the session's own records
@@ -93,7 +93,7 @@ func (r *checkpoint) undoSession(log Log) {
 	if end > k.At && k.hidesSentRecords(u.ranges()) {
 		u.Duplicates = u.Duplicates.with(&duplicateRange{From: k.At, To: end, Doubt: DoubtUnknown})
 	}
-	flows := k.join(u.ranges(), r.Live.Target)
+	flows := k.join(u.ranges(), c.Live.Target)
 	u.Live = flows[len(flows)-1]
 	u.Older = nil
 	u.Drained = nil
@@ -107,7 +107,7 @@ func (r *checkpoint) undoSession(log Log) {
 			return // too many ranges, so the records stay with this session
 		}
 	}
-	*r = u
+	*c = u
 }
 
 // hidesSentRecords reports whether the flow that was cut at the fork has since switched to a new producer ID

@@ -151,8 +151,8 @@ type batchBoundary struct {
 }
 
 // containing returns the batch that contains offset. Offsets before the first batch count as part of it.
-func (c batchBoundaries) containing(offset int64) (batchBoundary, bool) {
-	for _, b := range c {
+func (bb batchBoundaries) containing(offset int64) (batchBoundary, bool) {
+	for _, b := range bb {
 		if b.end > offset {
 			return b, true
 		}
@@ -161,13 +161,13 @@ func (c batchBoundaries) containing(offset int64) (batchBoundary, bool) {
 }
 
 // add records a batch, unless its records have been sent before.
-func (c *batchBoundaries) add(b batchBoundary) {
-	if _, sent := c.containing(b.end - 1); !sent {
-		*c = append(*c, b)
+func (bb *batchBoundaries) add(b batchBoundary) {
+	if _, sent := bb.containing(b.end - 1); !sent {
+		*bb = append(*bb, b)
 	}
 }
 
 // dropBelow removes the batches that end at or before offset.
-func (c *batchBoundaries) dropBelow(offset int64) {
-	*c = slices.DeleteFunc(*c, func(b batchBoundary) bool { return b.end <= offset })
+func (bb *batchBoundaries) dropBelow(offset int64) {
+	*bb = slices.DeleteFunc(*bb, func(b batchBoundary) bool { return b.end <= offset })
 }

@@ -60,7 +60,7 @@ type quirks struct {
 }
 
 // hidesProducers reports whether a lookup may be unable to tell the flow's batches from others.
-func (d quirks) hidesProducers() bool { return d.cannotList || d.dropsIDs || d.deniesRead }
+func (q quirks) hidesProducers() bool { return q.cannotList || q.dropsIDs || q.deniesRead }
 
 // brokerBatch is a batch stored by the broker.
 type brokerBatch struct {

@@ -48,10 +48,10 @@ func newRepairWait(m Repairer) repairWait {
 	return w
 }
 
-func (m *repairWait) isWaiting() bool { return time.Now().Before(m.until) }
+func (w *repairWait) isWaiting() bool { return time.Now().Before(w.until) }
 
 // retry ends the wait, because the records may have been restored.
-func (m *repairWait) retry() { m.until = time.Time{} }
+func (w *repairWait) retry() { w.until = time.Time{} }
 
 // repair asks the Repairer to restore a range that the disk has lost. It returns nil if the range can now be
 // read, errRepairing if the attempt must wait, and lost if no replica has the records.

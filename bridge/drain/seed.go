@@ -75,16 +75,16 @@ func (s *seeds) dropExpired(log Log) {
 }
 
 // beginSeeds updates the seeds for a new producer session.
-func (r *checkpoint) beginSeeds(t ProducerSession, log Log) {
+func (c *checkpoint) beginSeeds(t ProducerSession, log Log) {
 	if t.Standalone && log.EndOffset() == 0 {
-		r.Seeds = seeds{} // gateways that are cloned from an empty image have nothing in common
+		c.Seeds = seeds{} // gateways that are cloned from an empty image have nothing in common
 	}
-	r.Seeds.learn(t.Epoch, t.Seed)
-	if t.Standalone || !r.Seeds.AreShared {
+	c.Seeds.learn(t.Epoch, t.Seed)
+	if t.Standalone || !c.Seeds.AreShared {
 		// This also covers any epochs whose own seeds were lost in a crash.
-		r.Seeds.add(min(t.Epoch-1, r.Live.LogEpoch)+1, NewCursor(0).Seed)
+		c.Seeds.add(min(t.Epoch-1, c.Live.LogEpoch)+1, NewCursor(0).Seed)
 	}
-	r.Seeds.dropExpired(log)
+	c.Seeds.dropExpired(log)
 }
 
 // idPrefix is the partition's [rebatch.IDs].

@@ -49,67 +49,67 @@ const (
 
 // begin starts a new live flow for the session t, and reports whether it did. The flow stays the same
 // throughout a session, even if the drain moves to another gateway.
-func (r *checkpoint) begin(t ProducerSession, log Log) bool {
-	partialCopy := t.Epoch == EpochOrphaned && r.Live.From > log.EndOffset() // of an orphaned log whose original is lost
-	sameSession := r.Live.LogEpoch == t.Epoch && !t.Standalone && !partialCopy
+func (c *checkpoint) begin(t ProducerSession, log Log) bool {
+	partialCopy := t.Epoch == EpochOrphaned && c.Live.From > log.EndOffset() // of an orphaned log whose original is lost
+	sameSession := c.Live.LogEpoch == t.Epoch && !t.Standalone && !partialCopy
 	if t.Epoch == EpochStored || sameSession {
 		return false
 	}
-	r.undoSession(log)
-	hasOrphanDuplicates := r.Duplicates != nil && r.Duplicates.Doubt != DoubtUnknown
+	c.undoSession(log)
+	hasOrphanDuplicates := c.Duplicates != nil && c.Duplicates.Doubt != DoubtUnknown
 	if t.Epoch == EpochOrphaned && !hasOrphanDuplicates && !partialCopy {
-		r.Duplicates = r.Duplicates.with(r.orphanDuplicates(log, t.Acked))
+		c.Duplicates = c.Duplicates.with(c.orphanDuplicates(log, t.Acked))
 	}
-	r.beginSeeds(t, log)
-	previous := *r
-	r.Fork = nil
-	at := max(r.sessionEnd(log), log.StartOffset())
-	needsProducer := !r.Seeds.AreShared && t.StoreID != "" && r.lacksProducer()
-	if needsProducer && r.assignProducer(t.StoreID, log) {
+	c.beginSeeds(t, log)
+	previous := *c
+	c.Fork = nil
+	at := max(c.sessionEnd(log), log.StartOffset())
+	needsProducer := !c.Seeds.AreShared && t.StoreID != "" && c.lacksProducer()
+	if needsProducer && c.assignProducer(t.StoreID, log) {
 		at = log.HighWatermark()
 	}
 	if t.Standalone {
-		r.LastAcked.To = min(r.LastAcked.To, at) // new records may reuse the epoch and offsets of lost ones
-		r.Filters = r.Filters.within(0, at)
+		c.LastAcked.To = min(c.LastAcked.To, at) // new records may reuse the epoch and offsets of lost ones
+		c.Filters = c.Filters.within(0, at)
 	}
-	r.Filters = r.Filters.within(log.StartOffset(), math.MaxInt64)
-	r.Ledger.truncate(at)
-	r.UnknownEnd = min(r.UnknownEnd, at)
-	r.removeMissing(at, log.StartOffset())
+	c.Filters = c.Filters.within(log.StartOffset(), math.MaxInt64)
+	c.Ledger.truncate(at)
+	c.UnknownEnd = min(c.UnknownEnd, at)
+	c.removeMissing(at, log.StartOffset())
 	if log.EndOffset() == 0 {
-		r.Counts = previous.Counts // the log is new: its previous records were orphaned, not lost
+		c.Counts = previous.Counts // the log is new: its previous records were orphaned, not lost
 	}
-	if old := r.Live; old.From < at {
+	if old := c.Live; old.From < at {
 		old.End = at
 		old.Skip = min(old.Skip, at) // the log may now have different records from this offset onward
 		if old.Position >= at {
-			r.addDrained(old)
-		} else if !r.addRange(old) {
-			r.Live.LogEpoch = t.Epoch // too many ranges, so keep the existing flow
+			c.addDrained(old)
+		} else if !c.addRange(old) {
+			c.Live.LogEpoch = t.Epoch // too many ranges, so keep the existing flow
 			return true
 		}
 	}
-	r.Live = flowState{From: at, Cursor: r.Live.next(at)}
-	r.Live.LogEpoch = t.Epoch
-	if r.Seeds.AreShared {
-		r.splitByEpoch(t.Epoch, log)
+	c.Live = flowState{From: at, Cursor: c.Live.next(at)}
+	c.Live.LogEpoch = t.Epoch
+	if c.Seeds.AreShared {
+		c.splitByEpoch(t.Epoch, log)
 	}
 	if !t.Standalone && t.Epoch != EpochOrphaned {
-		r.Fork = r.newFork(&previous, at, log)
+		c.Fork = c.newFork(&previous, at, log)
 	}
 	return true
 }
 
 // lacksProducer reports whether the log's records have no producer ID yet, because no session has started
 // since they were stored.
-func (r *checkpoint) lacksProducer() bool { return r.Live.LogEpoch < 0 && !r.Live.IsOpened() }
+func (c *checkpoint) lacksProducer() bool { return c.Live.LogEpoch < 0 && !c.Live.IsOpened() }
 
 // assignProducer assigns a producer ID to records that have none, and returns false if there are no such
 // records. The ID depends on the last batch, so copies of a disk get the same ID unless records have been
 // added since the copy was made.
-func (r *checkpoint) assignProducer(storeID string, log Log) bool {
+func (c *checkpoint) assignProducer(storeID string, log Log) bool {
 	p := log.Partition()
-	begin := max(r.Live.Position, log.StartOffset())
+	begin := max(c.Live.Position, log.StartOffset())
 	end := log.HighWatermark()
 	if begin >= end {
 		return false
@@ -122,29 +122,29 @@ func (r *checkpoint) assignProducer(storeID string, log Log) bool {
 	if err != nil {
 		return false
 	}
-	r.Live.Cursor = r.Live.next(begin)
-	r.Live.Seed = new(Cursor).derive(storeID, metadata.Origin(p.Stream), p.Partition, begin, end, h.CRC)
-	r.Live.Producer = r.Live.Seed
+	c.Live.Cursor = c.Live.next(begin)
+	c.Live.Seed = new(Cursor).derive(storeID, metadata.Origin(p.Stream), p.Partition, begin, end, h.CRC)
+	c.Live.Producer = c.Live.Seed
 	return true
 }
 
 // splitByEpoch splits the new live flow at leader epoch boundaries. Records from earlier epochs become
 // ranges, and the live flow keeps those of the current session.
-func (r *checkpoint) splitByEpoch(session int32, log Log) {
-	from := r.Live.From
-	older := r.Older
+func (c *checkpoint) splitByEpoch(session int32, log Log) {
+	from := c.Live.From
+	older := c.Older
 	for end, epoch := log.EndOffset(), session; ; {
 		found, foundEnd := log.EndOffsetForEpoch(epoch - 1)
 		begin := max(foundEnd, from)
-		flow := flowState{From: begin, End: end, Cursor: r.Live.next(begin)}
+		flow := flowState{From: begin, End: end, Cursor: c.Live.next(begin)}
 		flow.LogEpoch = epoch
-		flow.Seed = deriveSeed(r.Seeds.at(epoch), epoch, begin)
+		flow.Seed = deriveSeed(c.Seeds.at(epoch), epoch, begin)
 		if flow.Producer = flow.Seed; epoch == session {
 			flow.End = 0
-			r.Live = flow
-		} else if flow.From < flow.End && !r.addRange(flow) {
-			r.Older = older // too many ranges, so use one flow for all records
-			r.Live = flowState{From: from, Cursor: r.Live.next(from)}
+			c.Live = flow
+		} else if flow.From < flow.End && !c.addRange(flow) {
+			c.Older = older // too many ranges, so use one flow for all records
+			c.Live = flowState{From: from, Cursor: c.Live.next(from)}
 			return
 		}
 		if found < 0 || begin == from {
@@ -156,24 +156,24 @@ func (r *checkpoint) splitByEpoch(session int32, log Log) {
 }
 
 // sessionEnd returns the offset after the last record in log that belongs to the live flow's session.
-func (r *checkpoint) sessionEnd(log Log) int64 {
+func (c *checkpoint) sessionEnd(log Log) int64 {
 	switch {
-	case r.Live.LogEpoch < 0 && r.Live.IsOpened(): // the epoch of the sent records is unknown
+	case c.Live.LogEpoch < 0 && c.Live.IsOpened(): // the epoch of the sent records is unknown
 		return log.EndOffset()
-	case r.Live.LogEpoch < 0:
-		return r.Live.Position // nothing was sent
+	case c.Live.LogEpoch < 0:
+		return c.Live.Position // nothing was sent
 	}
-	_, end := log.EndOffsetForEpoch(r.Live.LogEpoch)
+	_, end := log.EndOffsetForEpoch(c.Live.LogEpoch)
 	return end
 }
 
 // removeMissing removes the offsets that are no longer in the log. Records at or above end were truncated
 // after an election or lost on disk, and count as abandoned if the upstream has them. Records below start
 // were deleted by retention.
-func (r *checkpoint) removeMissing(end, start int64) {
-	for _, f := range append(r.Older[:len(r.Older):len(r.Older)], r.Live) {
+func (c *checkpoint) removeMissing(end, start int64) {
+	for _, f := range append(c.Older[:len(c.Older):len(c.Older)], c.Live) {
 		if n := f.Position - max(end, f.From); n > 0 && f.IsOpened() {
-			r.Counts.Abandoned.add(oneRange(n), 1)
+			c.Counts.Abandoned.add(oneRange(n), 1)
 		}
 	}
 	shorten := func(ranges []flowState) []flowState {
@@ -185,24 +185,24 @@ func (r *checkpoint) removeMissing(end, start int64) {
 		}
 		return kept
 	}
-	older := shorten(r.Older)
-	r.Older = nil
+	older := shorten(c.Older)
+	c.Older = nil
 	for _, f := range older {
 		if f.Skip = min(f.Skip, f.End); f.Position < f.End {
-			r.Older = append(r.Older, f)
+			c.Older = append(c.Older, f)
 		} else {
-			r.addDrained(f)
+			c.addDrained(f)
 		}
 	}
-	r.Drained = slices.DeleteFunc(shorten(r.Drained), func(f flowState) bool { return f.End < start }) // a fork may continue one that ends there
+	c.Drained = slices.DeleteFunc(shorten(c.Drained), func(f flowState) bool { return f.End < start }) // a fork may continue one that ends there
 }
 
 // addRange adds an undrained range, and returns false if there are too many. To make space, it merges the two
 // newest adjacent ranges that have never been sent. Merging changes their producer ID, and the newest ranges
 // are the least likely to exist on older disk images.
-func (r *checkpoint) addRange(f flowState) bool {
+func (c *checkpoint) addRange(f flowState) bool {
 	isUntouched := func(f *flowState) bool { return !f.IsOpened() && f.Mask.IsZero() }
-	all := slices.Clone(r.Older)
+	all := slices.Clone(c.Older)
 	at, _ := slices.BinarySearchFunc(all, f, flowState.compare)
 	all = slices.Insert(all, at, f)
 	for i := len(all) - 1; len(all) > maxRanges && i > 0; i-- {
@@ -218,13 +218,13 @@ func (r *checkpoint) addRange(f flowState) bool {
 	if len(all) > maxRanges {
 		return false
 	}
-	r.Older = all
+	c.Older = all
 	return true
 }
 
 // addDrained adds a range to the drained list. If the list gets too long, it merges two neighbors, of which
 // only the newer keeps its producer ID. If no two can be merged, it drops the oldest ranges beyond MaxDrained.
-func (r *checkpoint) addDrained(f flowState) {
+func (c *checkpoint) addDrained(f flowState) {
 	if f.From >= f.End {
 		return
 	}
@@ -232,12 +232,12 @@ func (r *checkpoint) addDrained(f flowState) {
 	f.InDoubt = false
 	f.Skip = 0
 	f.AckedAt = 0
-	r.Ledger.omitMasked(f, f.End)
+	c.Ledger.omitMasked(f, f.End)
 	f.Mask = f.Mask.summary(f.Base, f.End)
-	at, _ := slices.BinarySearchFunc(r.Drained, f, flowState.compare)
-	all := slices.Insert(slices.Clone(r.Drained), at, f)
-	for limit := max(1, min(MaxDrained, maxRanges-len(r.Older))); len(all) > limit; {
-		i := r.smallestPair(all)
+	at, _ := slices.BinarySearchFunc(c.Drained, f, flowState.compare)
+	all := slices.Insert(slices.Clone(c.Drained), at, f)
+	for limit := max(1, min(MaxDrained, maxRanges-len(c.Older))); len(all) > limit; {
+		i := c.smallestPair(all)
 		if i >= 0 {
 			all[i+1].From = all[i].From
 			all[i+1].Merged = true
@@ -246,18 +246,18 @@ func (r *checkpoint) addDrained(f flowState) {
 		}
 		all = slices.Delete(all, max(i, 0), max(i, 0)+1)
 	}
-	r.Drained = all
+	c.Drained = all
 }
 
 // smallestPair returns the index of the first of two neighboring drained ranges that can be merged, or -1. It
 // picks the pair with the fewest records, because all of them are resent if the upstream loses any.
-func (r *checkpoint) smallestPair(drained []flowState) int {
+func (c *checkpoint) smallestPair(drained []flowState) int {
 	best := -1
 	fewest := int64(math.MaxInt64)
 	for i := range len(drained) - 1 {
 		a, b := &drained[i], &drained[i+1]
 		isBetween := func(o flowState) bool { return a.From < o.From && o.From < b.From }
-		areNeighbors := !a.Target.IsDifferentTopic(b.Target) && !slices.ContainsFunc(r.Older, isBetween)
+		areNeighbors := !a.Target.IsDifferentTopic(b.Target) && !slices.ContainsFunc(c.Older, isBetween)
 		end := b.UpstreamOffset
 		if b.Horizon != unknownOffset {
 			end = max(end, b.Horizon)

@@ -281,8 +281,8 @@ type orphanedLog struct {
 	digits string
 }
 
-func (f orphanedLog) Partition() metadata.PartitionID {
-	return metadata.PartitionID{Stream: metadata.OrphanPrefix + f.digits + "." + testPartition.Stream}
+func (l orphanedLog) Partition() metadata.PartitionID {
+	return metadata.PartitionID{Stream: metadata.OrphanPrefix + l.digits + "." + testPartition.Stream}
 }
 
 // TestOrphanedLogsDrainFirst checks that orphaned logs are sent before newer records, oldest log first. The same order

@@ -1254,17 +1254,17 @@ type sequenceErrors struct {
 	pending  bool // the last error has not been handled yet
 }
 
-func (r *sequenceErrors) add(position int64, kind ErrorKind) {
-	if r.position != position {
-		r.count = 0
+func (e *sequenceErrors) add(position int64, kind ErrorKind) {
+	if e.position != position {
+		e.count = 0
 	}
-	*r = sequenceErrors{position: position, count: r.count + 1, kind: kind, pending: true}
+	*e = sequenceErrors{position: position, count: e.count + 1, kind: kind, pending: true}
 }
 
 // newProducerAt returns the error count from which the flow switches to a new producer ID. A single [OutOfSequence]
 // error is tolerated, because it can result from a race with another drainer.
-func (r *sequenceErrors) newProducerAt() int {
-	if r.kind == UnknownProducer {
+func (e *sequenceErrors) newProducerAt() int {
+	if e.kind == UnknownProducer {
 		return 1
 	}
 	return 2
@@ -1272,7 +1272,7 @@ func (r *sequenceErrors) newProducerAt() int {
 
 // exhausted reports whether the errors have outlasted two lookups. One is not enough for any kind, since it may have
 // found the producer listed again, and kept its ID.
-func (r *sequenceErrors) exhausted() bool { return r.count > 2 }
+func (e *sequenceErrors) exhausted() bool { return e.count > 2 }
 
 // handleSequenceError switches the flow to a new producer ID if the upstream has rejected a sequence number and
 // the lookup did not explain why.

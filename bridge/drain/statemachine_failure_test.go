@@ -28,18 +28,18 @@ type fakeDLQ struct {
 	batches []DeadLetter
 }
 
-func (q *fakeDLQ) Add(p DeadLetter) error {
-	q.mu.Lock()
-	defer q.mu.Unlock()
+func (d *fakeDLQ) Add(p DeadLetter) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	p.Batch = slices.Clone(p.Batch)
-	q.batches = append(q.batches, p)
+	d.batches = append(d.batches, p)
 	return nil
 }
 
 // offsets returns the offsets of the dead-lettered records, and checks them against the bounds of each batch.
-func (q *fakeDLQ) offsets(t *testing.T) (all []int64) {
+func (d *fakeDLQ) offsets(t *testing.T) (all []int64) {
 	t.Helper()
-	for _, p := range q.batches {
+	for _, p := range d.batches {
 		for _, r := range recordsOf(t, p.Batch) {
 			all = append(all, r.Offset)
 		}

@@ -293,14 +293,14 @@ type progressReader struct {
 	bytes int          // total read so far
 }
 
-func (a *progressReader) Read(b []byte) (int, error) {
-	n, err := a.conn.in.Read(b)
-	a.bytes += n
-	if a.bytes%progress.MinBytes < n {
-		a.conn.nc.SetReadDeadline(time.Now().Add(ServerFrameTimeout))
+func (r *progressReader) Read(b []byte) (int, error) {
+	n, err := r.conn.in.Read(b)
+	r.bytes += n
+	if r.bytes%progress.MinBytes < n {
+		r.conn.nc.SetReadDeadline(time.Now().Add(ServerFrameTimeout))
 	}
-	if a.lease != nil && a.bytes%minProgressBytes < n {
-		a.lease.Touch()
+	if r.lease != nil && r.bytes%minProgressBytes < n {
+		r.lease.Touch()
 	}
 	return n, err
 }

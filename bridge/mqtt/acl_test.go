@@ -24,18 +24,18 @@ func (userACL) Permissions(user, _ string) auth.Permissions { return userPermiss
 
 func (userACL) Problem() error { return nil }
 
-func (r userPermissions) MayPublish(topic string) bool { return strings.HasPrefix(topic, r.user+"/") }
+func (p userPermissions) MayPublish(topic string) bool { return strings.HasPrefix(topic, p.user+"/") }
 
-func (r userPermissions) MayReceive(topic string) bool {
-	return r.MayPublish(topic) || strings.HasPrefix(topic, "all/")
+func (p userPermissions) MayReceive(topic string) bool {
+	return p.MayPublish(topic) || strings.HasPrefix(topic, "all/")
 }
 
 func (userPermissions) MayReceiveAll(string, ...string) bool { return false }
-func (r userPermissions) IsEmpty() bool                      { return r.user == "nobody" }
+func (p userPermissions) IsEmpty() bool                      { return p.user == "nobody" }
 func (userPermissions) MayPublishAll(string) bool            { return false }
 
-func (r userPermissions) MaySubscribe(filter string) bool {
-	return filter == "#" || r.MayReceive(filter)
+func (p userPermissions) MaySubscribe(filter string) bool {
+	return filter == "#" || p.MayReceive(filter)
 }
 
 // The ACL applies to a client's messages, will and subscriptions, and to the messages delivered to it.

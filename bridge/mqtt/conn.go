@@ -282,8 +282,8 @@ const minUnread = 100 * time.Millisecond
 // changes the read deadline only when an earlier one is needed, and sets it again if it fires too early.
 type connReader conn
 
-func (s *connReader) Read(p []byte) (int, error) {
-	c := (*conn)(s)
+func (r *connReader) Read(p []byte) (int, error) {
+	c := (*conn)(r)
 	k := &c.clock
 	wanted := c.deadline()
 	needsEarlier := !wanted.IsZero() && (k.armed.IsZero() || wanted.Before(k.armed))

@@ -31,11 +31,11 @@ type qos2Completion struct{ *conn }
 
 // Withdraws implements ingest.Withdrawer. Withdrawing a message closes the connection, and the client resends
 // it.
-func (n qos2Completion) Withdraws(stalled bool) bool {
+func (c qos2Completion) Withdraws(stalled bool) bool {
 	if stalled {
-		n.stalled.Store(true)
+		c.stalled.Store(true)
 	}
-	return n.stalled.Load() || n.ended.Load()
+	return c.stalled.Load() || c.ended.Load()
 }
 
 const (

@@ -40,19 +40,19 @@ type repeats struct {
 }
 
 // isRepeat records a PUBLISH and reports whether it is a repeat.
-func (b *invalidPublishes) isRepeat(sessionKey string, h packet.Header, checksum uint32) bool {
+func (p *invalidPublishes) isRepeat(sessionKey string, h packet.Header, checksum uint32) bool {
 	if h.Flags&packet.FlagDup != 0 {
 		return true
 	}
 	key := invalidPublish{session: sessionKey, flags: h.Flags, length: h.Length, checksum: checksum}
 	now := time.Now()
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	r := b.all[key]
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	r := p.all[key]
 	if r == nil || now.Sub(r.last) > repeatWindow {
-		b.prune(now)
+		p.prune(now)
 		r = &repeats{}
-		b.all[key] = r
+		p.all[key] = r
 	}
 	r.count++
 	r.last = now
@@ -60,16 +60,16 @@ func (b *invalidPublishes) isRepeat(sessionKey string, h packet.Header, checksum
 }
 
 // prune frees space in a full table by removing the expired entries, or all entries if none has expired.
-func (b *invalidPublishes) prune(now time.Time) {
-	if b.all == nil {
-		b.all = map[invalidPublish]*repeats{}
+func (p *invalidPublishes) prune(now time.Time) {
+	if p.all == nil {
+		p.all = map[invalidPublish]*repeats{}
 	}
-	if len(b.all) < maxInvalidPublishes {
+	if len(p.all) < maxInvalidPublishes {
 		return
 	}
-	maps.DeleteFunc(b.all, func(_ invalidPublish, r *repeats) bool { return now.Sub(r.last) > repeatWindow })
-	if len(b.all) >= maxInvalidPublishes {
-		clear(b.all)
+	maps.DeleteFunc(p.all, func(_ invalidPublish, r *repeats) bool { return now.Sub(r.last) > repeatWindow })
+	if len(p.all) >= maxInvalidPublishes {
+		clear(p.all)
 	}
 }
 

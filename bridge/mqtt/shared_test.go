@@ -126,11 +126,11 @@ func TestSharedWhileACLChanges(t *testing.T) {
 // changingACL is an ACL that fails the second permission check for a message and passes all others.
 type changingACL struct{ checks atomic.Int32 }
 
-func (r *changingACL) Permissions(string, string) auth.Permissions { return r }
-func (r *changingACL) Problem() error                              { return nil }
-func (r *changingACL) MayPublish(string) bool                      { return true }
-func (r *changingACL) MaySubscribe(string) bool                    { return true }
-func (r *changingACL) MayReceive(string) bool                      { return r.checks.Add(1) != 2 }
+func (a *changingACL) Permissions(string, string) auth.Permissions { return a }
+func (a *changingACL) Problem() error                              { return nil }
+func (a *changingACL) MayPublish(string) bool                      { return true }
+func (a *changingACL) MaySubscribe(string) bool                    { return true }
+func (a *changingACL) MayReceive(string) bool                      { return a.checks.Add(1) != 2 }
 
 func (*changingACL) MayReceiveAll(string, ...string) bool { return true }
 func (*changingACL) IsEmpty() bool                        { return false }

@@ -44,27 +44,27 @@ type tlsConn struct {
 	failed bool // the handshake failed, possibly on a read deadline; nothing more can be read
 }
 
-func (e *tlsConn) Read(p []byte) (int, error) {
-	if !e.ready {
-		e.SetWriteDeadline(time.Now().Add(authTimeout)) // the caller's deadline covers only reads
-		if err := e.Handshake(); err != nil {
-			e.failed = true
-			return 0, handshakeError(err, e.certs)
+func (c *tlsConn) Read(p []byte) (int, error) {
+	if !c.ready {
+		c.SetWriteDeadline(time.Now().Add(authTimeout)) // the caller's deadline covers only reads
+		if err := c.Handshake(); err != nil {
+			c.failed = true
+			return 0, handshakeError(err, c.certs)
 		}
-		e.SetWriteDeadline(time.Time{})
-		e.ready = true
+		c.SetWriteDeadline(time.Time{})
+		c.ready = true
 	}
-	return e.Conn.Read(p)
+	return c.Conn.Read(p)
 }
 
 // Write writes p in records that fit the client's buffer.
-func (e *tlsConn) Write(p []byte) (n int, err error) {
-	limit := int(e.inner.recordLimit.Load())
+func (c *tlsConn) Write(p []byte) (n int, err error) {
+	limit := int(c.inner.recordLimit.Load())
 	if limit == 0 {
-		return e.Conn.Write(p)
+		return c.Conn.Write(p)
 	}
 	for record := range slices.Chunk(p, limit) {
-		written, err := e.Conn.Write(record)
+		written, err := c.Conn.Write(record)
 		if n += written; err != nil {
 			return n, err
 		}
@@ -73,10 +73,10 @@ func (e *tlsConn) Write(p []byte) (n int, err error) {
 }
 
 // NetConn returns the TCP connection.
-func (e *tlsConn) NetConn() net.Conn { return e.inner.Conn }
+func (c *tlsConn) NetConn() net.Conn { return c.inner.Conn }
 
 // Close closes the TCP connection without waiting for the client. CloseWrite has already sent the TLS alert.
-func (e *tlsConn) Close() error { return e.NetConn().Close() }
+func (c *tlsConn) Close() error { return c.NetConn().Close() }
 
 // tlsConnOf returns a client's TLS connection, or nil if the client does not use TLS.
 func tlsConnOf(nc net.Conn) *tlsConn {

@@ -193,9 +193,9 @@ type stalledLogins struct {
 	disk *stalledDisk
 }
 
-func (a stalledLogins) Authenticate(context.Context, netip.Addr, string, []byte) error {
-	a.disk.stalled.Add(1)
-	<-a.disk.resumed
+func (l stalledLogins) Authenticate(context.Context, netip.Addr, string, []byte) error {
+	l.disk.stalled.Add(1)
+	<-l.disk.resumed
 	return nil
 }
 

@@ -212,13 +212,13 @@ func (s *Server) isFull(p metadata.PartitionID) bool {
 type qos0Completion Server
 
 // Complete implements ingest.Completion.
-func (u *qos0Completion) Complete(_ uint64, _ int64, err error) (flush bool) {
+func (c *qos0Completion) Complete(_ uint64, _ int64, err error) (flush bool) {
 	if err != nil {
-		u.count.dropped.Inc()
-		(*Server)(u).detectFull(err)
+		c.count.dropped.Inc()
+		(*Server)(c).detectFull(err)
 	}
 	return false
 }
 
 // Flush implements ingest.Completion.
-func (u *qos0Completion) Flush() {}
+func (c *qos0Completion) Flush() {}

@@ -166,7 +166,7 @@ type InDoubtRange struct {
 }
 
 // Records returns the number of records in the range.
-func (u InDoubtRange) Records() int64 { return u.Last + 1 - u.First }
+func (r InDoubtRange) Records() int64 { return r.Last + 1 - r.First }
 
 // DoubtReason is the reason why records were sent without a guarantee that they arrive exactly once and in order.
 // The values are defined in package drain.

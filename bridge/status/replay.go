@@ -57,11 +57,11 @@ type ReplayableRange struct {
 }
 
 // Add merges the range of another log into s.
-func (s *ReplayableRange) Add(o ReplayableRange) {
-	s.HasRecords = s.HasRecords || o.HasRecords
-	s.Oldest = Earlier(s.Oldest, o.Oldest)
-	s.Newest = later(s.Newest, o.Newest)
-	s.CompleteFrom = later(s.CompleteFrom, o.CompleteFrom)
+func (r *ReplayableRange) Add(o ReplayableRange) {
+	r.HasRecords = r.HasRecords || o.HasRecords
+	r.Oldest = Earlier(r.Oldest, o.Oldest)
+	r.Newest = later(r.Newest, o.Newest)
+	r.CompleteFrom = later(r.CompleteFrom, o.CompleteFrom)
 }
 
 // Earlier returns the earlier of two times, ignoring zero values.

@@ -115,13 +115,13 @@ type Pacing struct {
 }
 
 // IsLimiting reports whether the limiter is closed or has a rate cap, a daily budget or a schedule.
-func (s *Pacing) IsLimiting() bool {
-	capped := s.BytesPerSecond > 0 || s.DailyBytes > 0
-	return !s.Open || capped || len(s.Schedule) > 0
+func (p *Pacing) IsLimiting() bool {
+	capped := p.BytesPerSecond > 0 || p.DailyBytes > 0
+	return !p.Open || capped || len(p.Schedule) > 0
 }
 
 // IsBudgetSpent reports whether the daily budget is used up.
-func (s *Pacing) IsBudgetSpent() bool { return s.DailyBytes > 0 && s.BytesToday >= s.DailyBytes }
+func (p *Pacing) IsBudgetSpent() bool { return p.DailyBytes > 0 && p.BytesToday >= p.DailyBytes }
 
 // PacingClass is the state of one of the limiter's traffic classes.
 type PacingClass struct {

@@ -82,36 +82,36 @@ func apacheKafka(ctx context.Context, p *plan) error {
 }
 
 // warmUp sends Apache Kafka many small requests to warm up the JVM's JIT compiler.
-func (r *kafkaBench) warmUp(ctx context.Context) error {
+func (b *kafkaBench) warmUp(ctx context.Context) error {
 	l := kafkaLoad{clients: 2, partitions: 2, batchBytes: 1 << 10}
-	topic := r.newTopic()
-	if _, err := l.produce(ctx, r.apache.Addr(), topic, r.rowDuration/8, r.readBytes); err != nil {
+	topic := b.newTopic()
+	if _, err := l.produce(ctx, b.apache.Addr(), topic, b.rowDuration/8, b.readBytes); err != nil {
 		return err
 	}
-	_, err := l.read(r.apache.Addr(), topic, r.rowDuration/8)
+	_, err := l.read(b.apache.Addr(), topic, b.rowDuration/8)
 	return err
 }
 
 // withGateway starts a gateway with an empty store, calls use, and then kills the gateway.
-func (r *kafkaBench) withGateway(ctx context.Context, use func() error) (err error) {
-	dir := filepath.Join(r.dir, "gateway")
+func (b *kafkaBench) withGateway(ctx context.Context, use func() error) (err error) {
+	dir := filepath.Join(b.dir, "gateway")
 	defer os.RemoveAll(dir)
-	if r.address, err = rig.FreeAddress(); err != nil {
+	if b.address, err = rig.FreeAddress(); err != nil {
 		return err
 	}
-	if r.gateway, err = r.startGateway(ctx, dir, "", fmt.Sprintf("[kafka]\nlisten = %q\n", r.address)); err != nil {
+	if b.gateway, err = b.startGateway(ctx, dir, "", fmt.Sprintf("[kafka]\nlisten = %q\n", b.address)); err != nil {
 		return err
 	}
-	defer r.gateway.Kill()
-	if err := awaitListening(ctx, r.address, r.gateway.Process()); err != nil { // the status socket opens first
+	defer b.gateway.Kill()
+	if err := awaitListening(ctx, b.address, b.gateway.Process()); err != nil { // the status socket opens first
 		return err
 	}
 	return use()
 }
 
-func (r *kafkaBench) newTopic() string {
-	r.topics++
-	return fmt.Sprint("speed-", r.topics)
+func (b *kafkaBench) newTopic() string {
+	b.topics++
+	return fmt.Sprint("speed-", b.topics)
 }
 
 // turn runs one contestant for the given duration.
@@ -119,15 +119,15 @@ type turn func(time.Duration) (work, error)
 
 // runInTurns splits the duration of a row among the contestants, runs them in rotation, and returns the
 // throughput of each in MB/s. The first tenth of the time goes to warmUp and is not measured.
-func (r *kafkaBench) runInTurns(warmUp turn, contestants ...turn) (speeds []float64, err error) {
-	if _, err := warmUp(r.rowDuration / 10); err != nil {
+func (b *kafkaBench) runInTurns(warmUp turn, contestants ...turn) (speeds []float64, err error) {
+	if _, err := warmUp(b.rowDuration / 10); err != nil {
 		return nil, err
 	}
 	sums := make([]work, len(contestants))
-	for range r.rounds {
+	for range b.rounds {
 		for i, run := range contestants {
 			syscall.Sync() // keep the previous contestant's writes from slowing this one down
-			w, err := run(r.rowDuration * 9 / 10 / time.Duration(r.rounds*len(contestants)))
+			w, err := run(b.rowDuration * 9 / 10 / time.Duration(b.rounds*len(contestants)))
 			if err != nil {
 				return nil, err
 			}
@@ -140,30 +140,30 @@ func (r *kafkaBench) runInTurns(warmUp turn, contestants ...turn) (speeds []floa
 	return speeds, nil
 }
 
-func (r *kafkaBench) measureConsumers(ctx context.Context) error {
-	t := newTable(r.out, "Kafka consumers", fmt.Sprintf("Compared with Apache Kafka %s, warmed up with each load. The records are in the page cache. Each row takes %s.",
-		apachekafka.Version, r.rowDuration), "clients × partitions × batch", "MB/s: gateway", "Apache Kafka", "ratio", "memory, MB: gateway", "Apache Kafka")
+func (b *kafkaBench) measureConsumers(ctx context.Context) error {
+	t := newTable(b.out, "Kafka consumers", fmt.Sprintf("Compared with Apache Kafka %s, warmed up with each load. The records are in the page cache. Each row takes %s.",
+		apachekafka.Version, b.rowDuration), "clients × partitions × batch", "MB/s: gateway", "Apache Kafka", "ratio", "memory, MB: gateway", "Apache Kafka")
 	for i, l := range readLoads {
-		err := r.withGateway(ctx, func() error {
-			topic := r.newTopic()
+		err := b.withGateway(ctx, func() error {
+			topic := b.newTopic()
 			var turns []turn
-			for _, address := range []string{r.address, r.apache.Addr()} {
-				if _, err := l.produce(ctx, address, topic, time.Minute, min(r.readBytes, readBatches*int64(l.batchBytes))); err != nil {
+			for _, address := range []string{b.address, b.apache.Addr()} {
+				if _, err := l.produce(ctx, address, topic, time.Minute, min(b.readBytes, readBatches*int64(l.batchBytes))); err != nil {
 					return err
 				}
 				turns = append(turns, func(d time.Duration) (work, error) { return l.read(address, topic, d) })
 			}
-			speeds, err := r.runInTurns(turns[1], turns...)
+			speeds, err := b.runInTurns(turns[1], turns...)
 			if err != nil {
 				return err
 			}
-			ours, oursErr := anonymousMemory(r.gateway.Process().PID())
-			theirs, theirsErr := anonymousMemory(r.apache.PID())
-			r.comparison.Speed("readers "+l.String(), speeds[0], "Apache Kafka", speeds[1])
+			ours, oursErr := anonymousMemory(b.gateway.Process().PID())
+			theirs, theirsErr := anonymousMemory(b.apache.PID())
+			b.comparison.Speed("readers "+l.String(), speeds[0], "Apache Kafka", speeds[1])
 			t.row(l, count(speeds[0]), count(speeds[1]), speeds[0]/speeds[1], count(ours), count(theirs))
-			r.figure("Kafka consumers, "+l.String()+", as a multiple of Apache Kafka", speeds[0]/speeds[1], atLeast(1))
+			b.figure("Kafka consumers, "+l.String()+", as a multiple of Apache Kafka", speeds[0]/speeds[1], atLeast(1))
 			if i == 0 {
-				r.figure("gateway memory while serving Kafka clients, as a fraction of Apache Kafka's", ours/theirs, atMost(0.05))
+				b.figure("gateway memory while serving Kafka clients, as a fraction of Apache Kafka's", ours/theirs, atMost(0.05))
 			}
 			return errors.Join(oursErr, theirsErr)
 		})
@@ -174,34 +174,34 @@ func (r *kafkaBench) measureConsumers(ctx context.Context) error {
 	return nil
 }
 
-func (r *kafkaBench) measureProducers(ctx context.Context) error {
-	t := newTable(r.out, "Kafka producers", "franz-go with acks=all; MB/s counts record values. The gateway starts each turn with an empty store and syncs before it acknowledges. Apache Kafka "+
+func (b *kafkaBench) measureProducers(ctx context.Context) error {
+	t := newTable(b.out, "Kafka producers", "franz-go with acks=all; MB/s counts record values. The gateway starts each turn with an empty store and syncs before it acknowledges. Apache Kafka "+
 		"does not sync. The disk column is the upper bound: a loop that appends one batch per client and partition to a file and calls fdatasync.",
 		"clients × partitions × batch", "MB/s: gateway", "Apache Kafka", "ratio", "disk", "ratio")
 	for _, l := range produceLoads {
 		gateway := func(d time.Duration) (w work, err error) {
-			err = r.withGateway(ctx, func() (err error) {
-				w, err = l.produce(ctx, r.address, r.newTopic(), d, maxTurnBytes)
+			err = b.withGateway(ctx, func() (err error) {
+				w, err = l.produce(ctx, b.address, b.newTopic(), d, maxTurnBytes)
 				return err
 			})
 			return w, err
 		}
 		apache := func(d time.Duration) (work, error) {
-			topic := r.newTopic()
-			w, err := l.produce(ctx, r.apache.Addr(), topic, d, maxTurnBytes)
-			return w, errors.Join(err, withAdmin(r.apache.Addr(), func(a *kadm.Client) error {
+			topic := b.newTopic()
+			w, err := l.produce(ctx, b.apache.Addr(), topic, d, maxTurnBytes)
+			return w, errors.Join(err, withAdmin(b.apache.Addr(), func(a *kadm.Client) error {
 				_, err := a.DeleteTopic(ctx, topic)
 				return err
 			}))
 		}
 		disk := func(d time.Duration) (work, error) {
-			return syncLoop(filepath.Join(r.dir, "loop"), l.clients*int(l.partitions*l.batchBytes), d)
+			return syncLoop(filepath.Join(b.dir, "loop"), l.clients*int(l.partitions*l.batchBytes), d)
 		}
-		speeds, err := r.runInTurns(apache, gateway, apache, disk)
+		speeds, err := b.runInTurns(apache, gateway, apache, disk)
 		if err != nil {
 			return fmt.Errorf("producers, %s: %w", l, err)
 		}
-		r.comparison.Speed("producers "+l.String(), speeds[0], "Apache Kafka", speeds[1])
+		b.comparison.Speed("producers "+l.String(), speeds[0], "Apache Kafka", speeds[1])
 		t.row(l, speeds[0], speeds[1], speeds[0]/speeds[1], speeds[2], speeds[0]/speeds[2])
 	}
 	return nil

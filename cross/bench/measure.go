@@ -40,8 +40,8 @@ type JournalParams struct {
 	Duration       time.Duration // excludes the warm-up, which takes at most 1 s
 }
 
-func (s JournalParams) String() string {
-	return fmt.Sprintf("%d × %d × %d", s.Producers, s.Batch, s.Size)
+func (p JournalParams) String() string {
+	return fmt.Sprintf("%d × %d × %d", p.Producers, p.Batch, p.Size)
 }
 
 // Result is the result of measuring a journal.
@@ -95,12 +95,12 @@ func measure(ctx context.Context, open func(JournalParams, vfs.FS) (Journal, err
 	return r, errors.Join(err, beforeErr, afterErr)
 }
 
-func (s JournalParams) counters() (rig.Counters, error) {
-	if s.Disk == nil {
+func (p JournalParams) counters() (rig.Counters, error) {
+	if p.Disk == nil {
 		return rig.Counters{}, nil
 	}
 	syscall.Sync() // write dirty pages now, not during the next measurement
-	return s.Disk.Counters()
+	return p.Disk.Counters()
 }
 
 // appendFor runs all producers for the duration d and returns the latency of each append. A producer appends

@@ -195,6 +195,6 @@ func (s *stubBroker) produced(req *kmsg.ProduceRequest, resp *kmsg.ProduceRespon
 }
 
 // bytesPerSecond returns the throughput between the first and the last batch.
-func (r brokerStats) bytesPerSecond() float64 {
-	return float64(r.Stored-r.FirstLen) / r.Last.Sub(r.First).Seconds()
+func (s brokerStats) bytesPerSecond() float64 {
+	return float64(s.Stored-s.FirstLen) / s.Last.Sub(s.First).Seconds()
 }

@@ -19,30 +19,30 @@ type disk struct {
 }
 
 // saveState adds the current state to earlier.
-func (c *disk) saveState() {
-	was := *c
+func (d *disk) saveState() {
+	was := *d
 	was.earlier, was.log.before, was.log.steps = nil, nil, nil
 	was.log.batches = slices.Clip(was.log.batches)
-	c.earlier = append(c.earlier, was)
-	if len(c.earlier) > maxLostCommits {
-		c.earlier = slices.Delete(c.earlier, 0, 1)
+	d.earlier = append(d.earlier, was)
+	if len(d.earlier) > maxLostCommits {
+		d.earlier = slices.Delete(d.earlier, 0, 1)
 	}
 }
 
 // emptyLog replaces the replica's log with an empty one.
-func (c *disk) emptyLog() {
-	c.log, c.highWatermark, c.producers, c.producersEnd, c.earlier = journal{}, 0, nil, 0, nil
+func (d *disk) emptyLog() {
+	d.log, d.highWatermark, d.producers, d.producersEnd, d.earlier = journal{}, 0, nil, 0, nil
 }
 
 // maxLostCommits is how many synced commits a disk that does not honor fsync can lose.
 const maxLostCommits = 30
 
 // loseCommits drops a random number of the most recent commits, even though they were synced.
-func (c *disk) loseCommits(l *loop) {
-	if n := len(c.earlier); n > 0 {
-		was := c.earlier[l.random.IntN(n)]
-		was.starts = c.starts
-		*c = was
+func (d *disk) loseCommits(l *loop) {
+	if n := len(d.earlier); n > 0 {
+		was := d.earlier[l.random.IntN(n)]
+		was.starts = d.starts
+		*d = was
 	}
 }
 

@@ -26,17 +26,17 @@ type disk struct {
 	orphanedRecords records         // the records in those logs
 }
 
-func (c *disk) store() string { return fmt.Sprintf("%s-%d", c.id, c.logID) }
+func (d *disk) store() string { return fmt.Sprintf("%s-%d", d.id, d.logID) }
 
 // has reports whether the disk holds these logs, either in use or orphaned.
-func (c *disk) has(l metadata.Logs) bool {
-	return c.store() == l.Store || slices.ContainsFunc(c.orphanedLogs, func(o metadata.Logs) bool { return o.Store == l.Store })
+func (d *disk) has(l metadata.Logs) bool {
+	return d.store() == l.Store || slices.ContainsFunc(d.orphanedLogs, func(o metadata.Logs) bool { return o.Store == l.Store })
 }
 
 // copied returns a copy of the disk.
-func (c *disk) copied() *disk {
-	o := *c
-	o.log, o.orphanedRecords, o.orphanedLogs = maps.Clone(c.log), maps.Clone(c.orphanedRecords), slices.Clone(c.orphanedLogs)
+func (d *disk) copied() *disk {
+	o := *d
+	o.log, o.orphanedRecords, o.orphanedLogs = maps.Clone(d.log), maps.Clone(d.orphanedRecords), slices.Clone(d.orphanedLogs)
 	return &o
 }
 

@@ -353,12 +353,12 @@ func (img *Image) IsOrphaned(logs Logs) bool {
 
 // IsUndeclared reports whether a stream needs a declaration, and no member has registered with one. A member
 // that is down still counts.
-func (i *Image) IsUndeclared(stream string) bool {
-	for _, m := range i.Members {
+func (img *Image) IsUndeclared(stream string) bool {
+	for _, m := range img.Members {
 		if slices.Contains(m.Streams, stream) {
 			return false
 		}
 	}
-	s := i.Streams[stream]
+	s := img.Streams[stream]
 	return s != nil && s.Config.NeedsDeclaration()
 }

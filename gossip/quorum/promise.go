@@ -31,8 +31,8 @@ type promiseStore struct {
 
 var keyPromise = []byte("cistern-promise")
 
-func (k *promiseStore) load(s *store) error {
-	k.store = s
+func (ps *promiseStore) load(s *store) error {
+	ps.store = s
 	b, err := s.Get(keyPromise)
 	if err != nil || b == nil {
 		return err
@@ -41,15 +41,15 @@ func (k *promiseStore) load(s *store) error {
 	if err := msgpack.Unmarshal(b, p); err != nil {
 		return fmt.Errorf("promise: %w: %w", err, errDamaged)
 	}
-	k.current = p
+	ps.current = p
 	return nil
 }
 
 // save persists p. It fails if an earlier promise to a different inviter is still valid.
-func (k *promiseStore) save(p *promise) error {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if g := k.current; g != nil {
+func (ps *promiseStore) save(p *promise) error {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if g := ps.current; g != nil {
 		if g.Inviter != p.Inviter && !slices.Contains(p.Agreed, g.Inviter) {
 			return errPromised(g.Members)
 		}
@@ -62,10 +62,10 @@ func (k *promiseStore) save(p *promise) error {
 	if err != nil {
 		return err
 	}
-	if err := k.store.Set(keyPromise, b); err != nil {
+	if err := ps.store.Set(keyPromise, b); err != nil {
 		return err
 	}
-	k.current = given
+	ps.current = given
 	return nil
 }
 
@@ -75,10 +75,10 @@ func errPromised(members []string) error {
 }
 
 // includes reports whether this gateway has promised to form a site with the named gateway.
-func (k *promiseStore) includes(name string) bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.current != nil && slices.Contains(k.current.Members, name)
+func (ps *promiseStore) includes(name string) bool {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	return ps.current != nil && slices.Contains(ps.current.Members, name)
 }
 
 // accept handles an invitation. It returns an error if this gateway declines.

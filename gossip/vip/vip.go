@@ -77,8 +77,8 @@ func New(c Config) *Manager {
 
 // Run votes, and holds the address whenever this gateway has the lease. When ctx is canceled, it removes the
 // address, releases the lease so that another gateway can take over immediately, and returns nil.
-func (a *Manager) Run(ctx context.Context) error {
-	l := &a.lease
+func (m *Manager) Run(ctx context.Context) error {
+	l := &m.lease
 	l.lastHeldAt = time.Now()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -87,54 +87,54 @@ func (a *Manager) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			l.relinquish("it is shutting down", 0)
 			l.resetConflict()
-			a.publish()
+			m.publish()
 			return nil
-		case b := <-a.config.Transport.Messages():
-			var m message
-			if msgpack.Unmarshal(b, &m) == nil {
-				l.receive(m)
+		case b := <-m.config.Transport.Messages():
+			var msg message
+			if msgpack.Unmarshal(b, &msg) == nil {
+				l.receive(msg)
 			}
 		case <-timer.C:
 		}
 		if next := l.step(); !next.IsZero() {
 			timer.Reset(time.Until(next))
 		}
-		a.publish()
+		m.publish()
 	}
 }
 
 // Track records that a client connection to the virtual IP was opened or closed. If the address moves, the
 // next owner resets the connections that were open. Track never blocks on the network.
-func (a *Manager) Track(c Connection, open bool) { a.lease.clients.set(c, open) }
+func (m *Manager) Track(c Connection, open bool) { m.lease.clients.set(c, open) }
 
 // publish copies the lease's state for Status to read.
-func (a *Manager) publish() {
-	l := &a.lease
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.status = Status{Failure: l.failure}
-	a.ownerExpiry = l.promiseExpiry
-	a.lastHeldAt = l.lastHeldAt
+func (m *Manager) publish() {
+	l := &m.lease
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.status = Status{Failure: l.failure}
+	m.ownerExpiry = l.promiseExpiry
+	m.lastHeldAt = l.lastHeldAt
 	if l.promise.Address != "" {
-		a.status.Address = l.promise.Address
-		a.status.Owner = l.promise.From
-		a.status.Conflict = l.promise.Conflict
+		m.status.Address = l.promise.Address
+		m.status.Owner = l.promise.From
+		m.status.Conflict = l.promise.Conflict
 	}
 }
 
 // Status returns the current state, or nil if this gateway has no Config.Prefix and knows of no owner.
-func (a *Manager) Status() *Status {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.status.Owner != "" && time.Now().Before(a.ownerExpiry) {
-		return &Status{Address: a.status.Address, Owner: a.status.Owner, Conflict: a.status.Conflict}
+func (m *Manager) Status() *Status {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.status.Owner != "" && time.Now().Before(m.ownerExpiry) {
+		return &Status{Address: m.status.Address, Owner: m.status.Owner, Conflict: m.status.Conflict}
 	}
-	if !a.config.Prefix.IsValid() {
+	if !m.config.Prefix.IsValid() {
 		return nil
 	}
-	s := &Status{Address: a.config.Prefix.Addr().String(), Failure: a.status.Failure}
-	if !a.lastHeldAt.IsZero() {
-		s.UnassignedSeconds = time.Since(a.lastHeldAt).Seconds()
+	s := &Status{Address: m.config.Prefix.Addr().String(), Failure: m.status.Failure}
+	if !m.lastHeldAt.IsZero() {
+		s.UnassignedSeconds = time.Since(m.lastHeldAt).Seconds()
 	}
 	return s
 }

@@ -210,28 +210,28 @@ type responses struct {
 	failed map[uint64]error
 }
 
-func (a *responses) Complete(seq uint64, _ int64, err error) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.seqs = append(a.seqs, seq)
+func (r *responses) Complete(seq uint64, _ int64, err error) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.seqs = append(r.seqs, seq)
 	if err != nil {
-		if a.failed == nil {
-			a.failed = map[uint64]error{}
+		if r.failed == nil {
+			r.failed = map[uint64]error{}
 		}
-		a.failed[seq] = err
+		r.failed[seq] = err
 	}
 	return true
 }
 
-func (a *responses) Flush() {}
+func (r *responses) Flush() {}
 
-func (a *responses) count() (all, failed int) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return len(a.seqs), len(a.failed)
+func (r *responses) count() (all, failed int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.seqs), len(r.failed)
 }
 
 // reached returns a condition for await that holds once there are at least n responses.
-func (a *responses) reached(n int) func() bool {
-	return func() bool { all, _ := a.count(); return all >= n }
+func (r *responses) reached(n int) func() bool {
+	return func() bool { all, _ := r.count(); return all >= n }
 }

@@ -17,29 +17,29 @@ type sendQueue struct {
 	busy    bool              // a goroutine is sending
 }
 
-func (o *sendQueue) add(a *replica.Append) {
-	o.mu.Lock()
-	o.pending = append(o.pending, a)
-	o.mu.Unlock()
+func (q *sendQueue) add(a *replica.Append) {
+	q.mu.Lock()
+	q.pending = append(q.pending, a)
+	q.mu.Unlock()
 }
 
 // flush sends all pending attempts. The caller must not hold a route's mutex, because responses may be
 // delivered synchronously and need it.
-func (o *sendQueue) flush() {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.busy {
+func (q *sendQueue) flush() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.busy {
 		return
 	}
-	o.busy = true
-	for len(o.pending) > 0 {
-		batches := o.pending
-		o.pending = o.spare[:0]
-		o.mu.Unlock()
-		o.deliver(batches)
+	q.busy = true
+	for len(q.pending) > 0 {
+		batches := q.pending
+		q.pending = q.spare[:0]
+		q.mu.Unlock()
+		q.deliver(batches)
 		clear(batches)
-		o.mu.Lock()
-		o.spare = batches
+		q.mu.Lock()
+		q.spare = batches
 	}
-	o.busy = false
+	q.busy = false
 }

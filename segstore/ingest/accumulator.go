@@ -259,8 +259,8 @@ func (a *Accumulator) Commit(ctx context.Context, p metadata.PartitionID, r *bat
 type Results chan error
 
 // Complete implements Completion.
-func (c Results) Complete(_ uint64, _ int64, err error) (flush bool) {
-	c <- err
+func (r Results) Complete(_ uint64, _ int64, err error) (flush bool) {
+	r <- err
 	return false
 }
 

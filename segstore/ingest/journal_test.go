@@ -91,16 +91,16 @@ type responses struct {
 	flushes int
 }
 
-func (a *responses) Complete(seq uint64, offset int64, err error) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.seqs, a.offsets, a.errs = append(a.seqs, seq), append(a.offsets, offset), append(a.errs, err)
-	return len(a.seqs)%10 == 1
+func (r *responses) Complete(seq uint64, offset int64, err error) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.seqs, r.offsets, r.errs = append(r.seqs, seq), append(r.offsets, offset), append(r.errs, err)
+	return len(r.seqs)%10 == 1
 }
 
-func (a *responses) Flush() { a.mu.Lock(); a.flushes++; a.mu.Unlock() }
+func (r *responses) Flush() { r.mu.Lock(); r.flushes++; r.mu.Unlock() }
 
-func (a *responses) count() int { a.mu.Lock(); defer a.mu.Unlock(); return len(a.seqs) }
+func (r *responses) count() int { r.mu.Lock(); defer r.mu.Unlock(); return len(r.seqs) }
 
 // inBubble runs a test against an Accumulator with a fake Journal, in simulated time.
 func inBubble(t *testing.T, cfg Config, j *fakeJournal, test func(t *testing.T, acc *Accumulator)) {

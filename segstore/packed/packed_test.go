@@ -220,11 +220,11 @@ type badPage struct {
 	pos int64
 }
 
-func (f badPage) ReadAt(b []byte, pos int64) (int, error) {
-	if pos >= f.pos+segment.PageSize || pos+int64(len(b)) <= f.pos {
-		return f.ReaderAt.ReadAt(b, pos)
+func (p badPage) ReadAt(b []byte, pos int64) (int, error) {
+	if pos >= p.pos+segment.PageSize || pos+int64(len(b)) <= p.pos {
+		return p.ReaderAt.ReadAt(b, pos)
 	}
-	n, _ := f.ReaderAt.ReadAt(b[:max(0, f.pos-pos)], pos)
+	n, _ := p.ReaderAt.ReadAt(b[:max(0, p.pos-pos)], pos)
 	return n, syscall.EIO
 }
 

@@ -27,51 +27,51 @@ func newChangeWatcher() *changeWatcher {
 }
 
 // watch subscribes to a replica's changes until end is called.
-func (p *changeWatcher) watch(l *localReplica) {
+func (w *changeWatcher) watch(l *localReplica) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.watched != nil {
-		p.watched[l] = struct{}{}
-		l.watchers[p] = struct{}{}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.watched != nil {
+		w.watched[l] = struct{}{}
+		l.watchers[w] = struct{}{}
 	}
 }
 
 // end cancels all subscriptions and the request in progress. It is safe to call more than once.
-func (p *changeWatcher) end() {
-	p.mu.Lock()
-	watched := p.watched
-	p.watched = nil
-	p.mu.Unlock()
+func (w *changeWatcher) end() {
+	w.mu.Lock()
+	watched := w.watched
+	w.watched = nil
+	w.mu.Unlock()
 	if watched == nil {
 		return
 	}
-	close(p.ended)
+	close(w.ended)
 	for l := range watched {
 		l.mu.Lock()
-		delete(l.watchers, p)
+		delete(l.watchers, w)
 		l.mu.Unlock()
 	}
 }
 
-func (p *changeWatcher) markDirty(id metadata.PartitionID) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.dirty == nil {
-		p.dirty = map[metadata.PartitionID]struct{}{}
+func (w *changeWatcher) markDirty(id metadata.PartitionID) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.dirty == nil {
+		w.dirty = map[metadata.PartitionID]struct{}{}
 	}
-	p.dirty[id] = struct{}{}
-	retry.Wake(p.wake)
+	w.dirty[id] = struct{}{}
+	retry.Wake(w.wake)
 }
 
 // takeDirty returns the partitions that have changed since the last call.
-func (p *changeWatcher) takeDirty() map[metadata.PartitionID]struct{} {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	retry.IsReady(p.wake) // consume the wakeup for these partitions
-	dirty := p.dirty
-	p.dirty = nil
+func (w *changeWatcher) takeDirty() map[metadata.PartitionID]struct{} {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	retry.IsReady(w.wake) // consume the wakeup for these partitions
+	dirty := w.dirty
+	w.dirty = nil
 	return dirty
 }
 

@@ -259,10 +259,10 @@ type laneCommit struct {
 
 // written passes the results to the replicas. It runs on the lane's goroutine, so that they learn of a failure
 // before the lane admits anything else; see [Partition.Failed].
-func (b *laneCommit) written() {
-	entries := b.group.Entries
-	for i, c := range b.parts {
-		b.parts[i].err = c.l.fetchWritten(c, entries[:c.entries])
+func (l *laneCommit) written() {
+	entries := l.group.Entries
+	for i, c := range l.parts {
+		l.parts[i].err = c.l.fetchWritten(c, entries[:c.entries])
 		entries = entries[c.entries:]
 	}
 }

@@ -147,75 +147,75 @@ type pendingResponse[P position, A any] struct {
 
 // await checks partitions as they change, until one of them is urgent or watermarkDelay or maxWait has
 // elapsed.
-func (a *pendingResponse[P, A]) await(ctx context.Context, stopped <-chan struct{}, maxWait time.Duration) {
-	if a.checkDirty(); len(a.urgent) > 0 {
+func (r *pendingResponse[P, A]) await(ctx context.Context, stopped <-chan struct{}, maxWait time.Duration) {
+	if r.checkDirty(); len(r.urgent) > 0 {
 		return
 	}
 	timer := time.NewTimer(maxWait)
 	defer timer.Stop()
-	for delayed := false; len(a.urgent) == 0; a.checkDirty() {
-		if !delayed && len(a.delayed) > 0 {
+	for delayed := false; len(r.urgent) == 0; r.checkDirty() {
+		if !delayed && len(r.delayed) > 0 {
 			delayed = true
 			timer.Reset(min(maxWait, watermarkDelay))
 		}
 		select {
-		case <-a.wake:
+		case <-r.wake:
 			continue
 		case <-timer.C:
 			if !delayed {
-				a.checkAll()
+				r.checkAll()
 			}
 		case <-ctx.Done():
 		case <-stopped:
-		case <-a.ended:
+		case <-r.ended:
 		}
 		return
 	}
-	a.checkDirty() // the first partition of a commit woke us; include the others in the same response
+	r.checkDirty() // the first partition of a commit woke us; include the others in the same response
 }
 
 // checkDirty checks the partitions that have changed. The order is random, so that none of them is starved
 // when the response fills up.
-func (a *pendingResponse[P, A]) checkDirty() {
-	for id := range a.takeDirty() {
-		if p, ok := a.positions[id]; ok {
-			a.add(p, false)
+func (r *pendingResponse[P, A]) checkDirty() {
+	for id := range r.takeDirty() {
+		if p, ok := r.positions[id]; ok {
+			r.add(p, false)
 		}
 	}
 }
 
-func (a *pendingResponse[P, A]) checkAll() {
-	for _, p := range a.positions {
-		a.add(p, true)
+func (r *pendingResponse[P, A]) checkAll() {
+	for _, p := range r.positions {
+		r.add(p, true)
 	}
 }
 
-func (a *pendingResponse[P, A]) add(p P, expired bool) {
+func (r *pendingResponse[P, A]) add(p P, expired bool) {
 	id := p.partition()
-	switch response, u := a.check(p, expired); u {
+	switch response, u := r.check(p, expired); u {
 	case deferred:
-		a.deferred = append(a.deferred, id)
+		r.deferred = append(r.deferred, id)
 	case sendSoon:
-		if a.delayed == nil {
-			a.delayed = map[metadata.PartitionID]A{}
+		if r.delayed == nil {
+			r.delayed = map[metadata.PartitionID]A{}
 		}
-		a.delayed[id] = response
+		r.delayed[id] = response
 	case sendNow:
-		a.urgent = append(a.urgent, response)
-		delete(a.delayed, id)
-		delete(a.positions, id)
+		r.urgent = append(r.urgent, response)
+		delete(r.delayed, id)
+		delete(r.positions, id)
 	}
 }
 
 // finish returns the responses and removes their partitions from the session.
-func (a *pendingResponse[P, A]) finish() []A {
-	for _, id := range a.deferred {
-		a.markDirty(id)
+func (r *pendingResponse[P, A]) finish() []A {
+	for _, id := range r.deferred {
+		r.markDirty(id)
 	}
-	all := a.urgent
-	for id, response := range a.delayed {
+	all := r.urgent
+	for id, response := range r.delayed {
 		all = append(all, response)
-		delete(a.positions, id)
+		delete(r.positions, id)
 	}
 	return all
 }

@@ -55,10 +55,10 @@ type pendingAppend struct {
 	end  int64
 }
 
-// isSameBatch reports whether w is waiting for the batch at the given offsets. Duplicates of old batches have
+// isSameBatch reports whether a is waiting for the batch at the given offsets. Duplicates of old batches have
 // no base offset and may share an end offset, so they never match.
-func (w pendingAppend) isSameBatch(base, end int64) bool {
-	return base >= 0 && w.base == base && w.end == end
+func (a pendingAppend) isSameBatch(base, end int64) bool {
+	return base >= 0 && a.base == base && a.end == end
 }
 
 // newLocalReplica opens a replica. It loads the high watermark and producer table from the checkpoint, and replays

@@ -37,18 +37,18 @@ type orphanBudget struct {
 
 // reserve reserves size bytes and reports whether there was any space left. Reservations are tracked because
 // copying can fill a small disk before the next usage check.
-func (r *orphanBudget) reserve(size int64, now time.Duration, usage func() segstore.Usage) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if now >= r.validUntil || size > r.bytes { // records usually take up less space on disk than their size
+func (b *orphanBudget) reserve(size int64, now time.Duration, usage func() segstore.Usage) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if now >= b.validUntil || size > b.bytes { // records usually take up less space on disk than their size
 		u := usage()
-		r.bytes = int64(maxAdoptedFill*float64(u.CapacityBytes)) - u.BacklogBytes
-		r.validUntil = now + maxUsageAge
+		b.bytes = int64(maxAdoptedFill*float64(u.CapacityBytes)) - u.BacklogBytes
+		b.validUntil = now + maxUsageAge
 	}
-	if r.bytes <= 0 {
+	if b.bytes <= 0 {
 		return false
 	}
-	r.bytes -= size
+	b.bytes -= size
 	return true
 }
 

@@ -28,7 +28,7 @@ type ReadPartition struct {
 	MaxBytes      int   // limit for the records; 0 requests only the high watermark
 }
 
-func (f ReadPartition) partition() metadata.PartitionID { return f.Partition }
+func (p ReadPartition) partition() metadata.PartitionID { return p.Partition }
 
 // ReadResponse contains those partitions of the session that have changed.
 type ReadResponse struct {

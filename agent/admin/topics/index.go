@@ -82,10 +82,10 @@ func newIndex(c *Config, ranges []*tail.Range) *index {
 	return x
 }
 
-func (x *index) newReader(ranges []*tail.Range) *tail.Backward {
-	return tail.NewBackward(ranges, tail.Selection{ValueBytes: previewBytes, Meter: x.meter, Match: func(r *batch.Record) bool {
+func (idx *index) newReader(ranges []*tail.Range) *tail.Backward {
+	return tail.NewBackward(ranges, tail.Selection{ValueBytes: previewBytes, Meter: idx.meter, Match: func(r *batch.Record) bool {
 		if len(record.TopicBytes(r)) > maxTopicBytes {
-			x.omitted = true
+			idx.omitted = true
 			return false
 		}
 		return isMessage(r)
@@ -97,18 +97,18 @@ var errGap = errors.New("the index has a gap")
 
 // catchUp adds the records that have been committed since the previous call. It returns errGap, or an error
 // of ctx. After either, the index must be discarded.
-func (x *index) catchUp(ctx context.Context, ranges []*tail.Range) error {
+func (idx *index) catchUp(ctx context.Context, ranges []*tail.Range) error {
 	var added []*tail.Range
 	for _, r := range ranges {
-		end, isKnown := x.ends[r.Partition]
+		end, isKnown := idx.ends[r.Partition]
 		if isKnown && r.End < end { // an unclean election has shortened the log
 			return errGap
 		}
 		added = append(added, &tail.Range{Log: r.Log, Partition: r.Partition, Next: max(r.Next, end), End: r.End})
-		x.ends[r.Partition] = r.End
+		idx.ends[r.Partition] = r.End
 	}
 	hasRetained := map[metadata.PartitionID]bool{}
-	reader := x.newReader(added)
+	reader := idx.newReader(added)
 	for deadline := time.Now().Add(catchUpTime); ; {
 		m, more, err := reader.Next(ctx)
 		if err != nil {
@@ -122,8 +122,8 @@ func (x *index) catchUp(ctx context.Context, ranges []*tail.Range) error {
 		}
 		if m != nil {
 			hasRetained[m.Partition] = hasRetained[m.Partition] || m.Retain
-			x.add(m)
-			x.evictIfFull()
+			idx.add(m)
+			idx.evictIfFull()
 		}
 	}
 	if reader.Skipped() != nil {
@@ -131,7 +131,7 @@ func (x *index) catchUp(ctx context.Context, ranges []*tail.Range) error {
 	}
 	for p, has := range hasRetained {
 		if has {
-			_ = x.c.Retained.CatchUp(p) // the log has just been read
+			_ = idx.c.Retained.CatchUp(p) // the log has just been read
 		}
 	}
 	return nil
@@ -139,95 +139,95 @@ func (x *index) catchUp(ctx context.Context, ranges []*tail.Range) error {
 
 // search adds retained and older messages until the deadline, or until there is no need or no space for
 // more. The only errors are those of ctx.
-func (x *index) search(ctx context.Context, deadline time.Time) error {
-	for x.searching && time.Now().Before(deadline) {
-		if x.bytes > x.c.MaxBytes-maxTopicBytes-previewBytes-entryOverhead {
-			x.searching = false
-			x.omitted = true
-			x.unseeded = nil
+func (idx *index) search(ctx context.Context, deadline time.Time) error {
+	for idx.searching && time.Now().Before(deadline) {
+		if idx.bytes > idx.c.MaxBytes-maxTopicBytes-previewBytes-entryOverhead {
+			idx.searching = false
+			idx.omitted = true
+			idx.unseeded = nil
 			break
 		}
-		if len(x.unseeded) > 0 {
-			x.seed()
-			if err := x.meter.Pause(ctx); err != nil {
+		if len(idx.unseeded) > 0 {
+			idx.seed()
+			if err := idx.meter.Pause(ctx); err != nil {
 				return err
 			}
 			continue
 		}
-		m, more, err := x.older.Next(ctx)
+		m, more, err := idx.older.Next(ctx)
 		if err != nil {
 			return err
 		}
 		if m != nil {
-			x.add(m)
+			idx.add(m)
 			continue
 		}
-		x.searching = more && x.older.Passed() < maxSearchedRecords
+		idx.searching = more && idx.older.Passed() < maxSearchedRecords
 	}
 	return nil
 }
 
 // seed adds one topic that has a retained message. Its record may be far back in the log, or deleted.
-func (x *index) seed() {
-	topic := x.unseeded[0]
-	if x.unseeded = x.unseeded[1:]; len(x.unseeded) == 0 {
-		x.unseeded = nil // frees the array
+func (idx *index) seed() {
+	topic := idx.unseeded[0]
+	if idx.unseeded = idx.unseeded[1:]; len(idx.unseeded) == 0 {
+		idx.unseeded = nil // frees the array
 	}
-	if m := x.c.Retained.Peek(topic); m != nil && len(topic) <= maxTopicBytes {
-		x.put(&tail.Message{Partition: m.Partition, Offset: m.Offset, Time: m.Time.UnixMilli(), Topic: topic,
+	if m := idx.c.Retained.Peek(topic); m != nil && len(topic) <= maxTopicBytes {
+		idx.put(&tail.Message{Partition: m.Partition, Offset: m.Offset, Time: m.Time.UnixMilli(), Topic: topic,
 			Value: m.Payload[:min(len(m.Payload), previewBytes)], Size: len(m.Payload)})
 	}
 }
 
 // add counts a message from the log. Each must be added only once, in any order.
-func (x *index) add(m *tail.Message) { x.put(m).add(m.Time) }
+func (idx *index) add(m *tail.Message) { idx.put(m).add(m.Time) }
 
 // put returns the entry for a message's topic, after making the message its last one if it is the newest.
-func (x *index) put(m *tail.Message) *entry {
-	x.key.topic = m.Topic
-	e, found := x.entries.Get(&x.key)
+func (idx *index) put(m *tail.Message) *entry {
+	idx.key.topic = m.Topic
+	e, found := idx.entries.Get(&idx.key)
 	if !found {
 		e = &entry{topic: m.Topic}
-		x.entries.ReplaceOrInsert(e)
-		x.bytes += e.bytes()
+		idx.entries.ReplaceOrInsert(e)
+		idx.bytes += e.bytes()
 	} else if !e.isOlderThan(m) {
 		return e
 	}
-	if x.partitions[m.Partition] == nil {
-		x.partitions[m.Partition] = new(m.Partition)
+	if idx.partitions[m.Partition] == nil {
+		idx.partitions[m.Partition] = new(m.Partition)
 	}
-	x.bytes += len(m.Value) - len(e.preview)
+	idx.bytes += len(m.Value) - len(e.preview)
 	e.preview = string(m.Value)
 	e.size = int32(m.Size)
 	e.time = m.Time
-	e.log = x.partitions[m.Partition]
+	e.log = idx.partitions[m.Partition]
 	e.offset = m.Offset
 	return e
 }
 
 // evictIfFull frees a tenth of the index if it exceeds its memory. Topics with a single message go first, so
 // that a client that invents a topic for each message does not displace the sensors. Then the oldest go.
-func (x *index) evictIfFull() {
-	if x.bytes <= x.c.MaxBytes {
+func (idx *index) evictIfFull() {
+	if idx.bytes <= idx.c.MaxBytes {
 		return
 	}
-	all := make([]*entry, 0, x.entries.Len())
-	x.entries.Ascend(func(e *entry) bool {
+	all := make([]*entry, 0, idx.entries.Len())
+	idx.entries.Ascend(func(e *entry) bool {
 		all = append(all, e)
 		return true
 	})
 	repeats := func(e *entry) int64 { return min(e.previous, 1) }
 	slices.SortFunc(all, func(a, b *entry) int { return cmp.Or(cmp.Compare(repeats(a), repeats(b)), cmp.Compare(a.time, b.time)) })
 	for _, e := range all {
-		if x.bytes <= x.c.MaxBytes/10*9 {
+		if idx.bytes <= idx.c.MaxBytes/10*9 {
 			break
 		}
-		x.entries.Delete(e)
-		x.bytes -= e.bytes()
+		idx.entries.Delete(e)
+		idx.bytes -= e.bytes()
 	}
-	x.omitted = true
-	x.searching = false
-	x.unseeded = nil
+	idx.omitted = true
+	idx.searching = false
+	idx.unseeded = nil
 }
 
 // compareTopics orders topics level by level, so that each topic is directly followed by those below it. With

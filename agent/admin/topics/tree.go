@@ -109,30 +109,30 @@ func (b *Browser) freeWhenIdle() {
 }
 
 // tree builds the Tree in one pass over the index, whose order is that of a depth-first walk.
-func (x *index) tree(ctx context.Context, q *TreeQuery, now time.Time) (t *Tree, err error) {
+func (idx *index) tree(ctx context.Context, q *TreeQuery, now time.Time) (t *Tree, err error) {
 	const entriesPerPause = 1000
-	t = &Tree{Node: Node{Expanded: true}, Searching: x.searching, Omitted: x.omitted}
-	if reached := x.older.Reached(); reached == math.MaxInt64 {
+	t = &Tree{Node: Node{Expanded: true}, Searching: idx.searching, Omitted: idx.omitted}
+	if reached := idx.older.Reached(); reached == math.MaxInt64 {
 		t.Since = now.UTC()
 	} else if reached > 0 {
 		t.Since = time.UnixMilli(min(reached, now.UnixMilli())).UTC()
 	}
-	b := treeBuilder{query: q, now: now, retained: x.c.Retained}
+	b := treeBuilder{query: q, now: now, retained: idx.c.Retained}
 	matches := matcher(q.Search)
 	visited := 0
-	x.entries.Ascend(func(e *entry) bool {
+	idx.entries.Ascend(func(e *entry) bool {
 		if matches(e.topic) && mayRead(q.Viewer, e.topic) {
 			b.add(&t.Node, e)
 		}
 		if visited++; visited%entriesPerPause == 0 {
-			err = x.meter.Pause(ctx)
+			err = idx.meter.Pause(ctx)
 		}
 		return err == nil
 	})
 	if err != nil {
 		return t, err
 	}
-	return t, x.meter.Pause(ctx)
+	return t, idx.meter.Pause(ctx)
 }
 
 // matcher returns a function that applies TreeQuery.Search.

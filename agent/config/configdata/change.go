@@ -50,7 +50,7 @@ type Derivation struct {
 }
 
 // Last returns the latest change. The derivation must be valid.
-func (v *Derivation) Last() *Change { return &v.Changes[len(v.Changes)-1] }
+func (d *Derivation) Last() *Change { return &d.Changes[len(d.Changes)-1] }
 
 // Continues reports whether d, which must be valid, includes everything in an older committed document, which
 // may be nil. Without this check, a stolen gateway could apply an operator's change to an outdated or empty

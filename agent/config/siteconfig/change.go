@@ -22,7 +22,7 @@ type ChangeRequest struct {
 const ChangeRequestTopic = "site-config"
 
 // Set implements Editor.
-func (o *ChangeRequest) Set(path, value string) error {
+func (r *ChangeRequest) Set(path, value string) error {
 	step, err := newStep(path, value)
 	if err != nil {
 		return err
@@ -31,46 +31,46 @@ func (o *ChangeRequest) Set(path, value string) error {
 		return err
 	}
 	if step.File != nil {
-		o.addFile(*step.File)
+		r.addFile(*step.File)
 		step.File = &configdata.File{SHA256: step.File.SHA256}
 	}
-	o.Steps = append(o.Steps, step)
+	r.Steps = append(r.Steps, step)
 	return nil
 }
 
 // Unset implements Editor. It never fails, because only the site knows whether the option is set.
-func (o *ChangeRequest) Unset(path string) error {
-	o.Steps = append(o.Steps, configdata.Step{Path: path, Unset: true})
+func (r *ChangeRequest) Unset(path string) error {
+	r.Steps = append(r.Steps, configdata.Step{Path: path, Unset: true})
 	return nil
 }
 
 // Replace implements Editor. All referenced files must be on this host.
-func (o *ChangeRequest) Replace(file, text string) error {
+func (r *ChangeRequest) Replace(file, text string) error {
 	draft := newDraft()
 	if err := draft.Replace(file, text); err != nil {
 		return err
 	}
 	whole, err := draft.Document("", 0, 0)
-	o.Replacement = whole.WithoutContent()
-	o.Steps = nil
-	o.Files = nil
+	r.Replacement = whole.WithoutContent()
+	r.Steps = nil
+	r.Files = nil
 	for _, f := range whole.Files {
-		o.addFile(f)
+		r.addFile(f)
 	}
 	return err
 }
 
-func (o *ChangeRequest) addFile(f configdata.File) {
-	if o.Files == nil {
-		o.Files = map[string]configdata.File{}
+func (r *ChangeRequest) addFile(f configdata.File) {
+	if r.Files == nil {
+		r.Files = map[string]configdata.File{}
 	}
-	o.Files[f.SHA256] = f
+	r.Files[f.SHA256] = f
 }
 
 // Seal signs the request and returns it encrypted with the site key.
-func (o *ChangeRequest) Seal(by *operator.Key, siteKey sitekey.Key) ([]byte, error) {
-	o.Sign(by)
-	packed, err := configdata.Compress(o)
+func (r *ChangeRequest) Seal(by *operator.Key, siteKey sitekey.Key) ([]byte, error) {
+	r.Sign(by)
+	packed, err := configdata.Compress(r)
 	return siteKey.Seal(packed), err
 }
 
@@ -90,24 +90,24 @@ const maxChanges = 100
 
 // Derive applies the request to the document from, which may be nil, and returns the result. site is the
 // site's ID.
-func (o *ChangeRequest) Derive(site string, from *configdata.Document) (*configdata.Document, error) {
+func (r *ChangeRequest) Derive(site string, from *configdata.Document) (*configdata.Document, error) {
 	v := new(configdata.Derivation)
 	switch {
-	case from == nil || o.Replacement != nil:
+	case from == nil || r.Replacement != nil:
 	case from.Derived != nil:
 		v.Base = from.Derived.Base
 		v.Changes = slices.Clone(from.Derived.Changes)
 	default:
 		v.Base = from.WithoutContent()
 	}
-	v.Changes = append(v.Changes, o.Change)
+	v.Changes = append(v.Changes, r.Change)
 	draft, err := replay(v)
 	if err != nil {
 		return nil, err
 	}
-	d, err := draft.Document(site, o.Revision, o.Timeout)
+	d, err := draft.Document(site, r.Revision, r.Timeout)
 	d.Derived = v
-	d.Complete(&configdata.Document{Files: o.Files})
+	d.Complete(&configdata.Document{Files: r.Files})
 	return d, err
 }
 

@@ -82,101 +82,101 @@ func HasFile(data, path string) bool {
 }
 
 // Pattern returns a shell pattern for all files of the site config.
-func (f *Dir) Pattern() string { return f.path(filesDir) + "*" }
+func (d *Dir) Pattern() string { return d.path(filesDir) + "*" }
 
 // recoverState rebuilds the state from the files that are in effect, or that were before the current rollout,
 // so that the gateway can start when stateFile is damaged. The recovered document has revision 0, so any site
 // config supersedes it.
-func (f *Dir) recoverState() (configdata.State, error) {
+func (d *Dir) recoverState() (configdata.State, error) {
 	for _, dir := range []string{previousDir, filesDir} {
-		entries, err := os.ReadDir(f.path(dir))
+		entries, err := os.ReadDir(d.path(dir))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
-		d := &configdata.Document{Files: map[string]configdata.File{}}
+		doc := &configdata.Document{Files: map[string]configdata.File{}}
 		for _, e := range entries {
-			content, readErr := os.ReadFile(filepath.Join(f.path(dir), e.Name()))
+			content, readErr := os.ReadFile(filepath.Join(d.path(dir), e.Name()))
 			err = errors.Join(err, readErr)
-			d.Files[e.Name()] = configdata.NewFile(content)
+			doc.Files[e.Name()] = configdata.NewFile(content)
 		}
-		d.Text = string(d.Files[textFile].Content)
-		delete(d.Files, textFile)
-		return configdata.State{Current: d}, err
+		doc.Text = string(doc.Files[textFile].Content)
+		delete(doc.Files, textFile)
+		return configdata.State{Current: doc}, err
 	}
 	return configdata.State{}, nil
 }
 
-func (f *Dir) path(name string) string { return filepath.Join(f.data, name) }
+func (d *Dir) path(name string) string { return filepath.Join(d.data, name) }
 
 // acquireLock keeps other processes from changing the site config. They would assume that this process had died
 // during its rollout.
-func (f *Dir) acquireLock() (err error) {
-	if f.lock == nil {
-		f.lock, err = vfs.OS.Lock(f.path(lockFile))
+func (d *Dir) acquireLock() (err error) {
+	if d.lock == nil {
+		d.lock, err = vfs.OS.Lock(d.path(lockFile))
 	}
 	return err
 }
 
 // State returns the stored state. The caller must not modify the documents.
-func (f *Dir) State() configdata.State {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.state
+func (d *Dir) State() configdata.State {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.state
 }
 
 // save stores a new state.
-func (f *Dir) save(s configdata.State) error {
+func (d *Dir) save(s configdata.State) error {
 	text, err := json.Marshal(&s)
 	if err == nil {
-		err = f.acquireLock()
+		err = d.acquireLock()
 	}
 	if err == nil {
-		err = atomicfile.WriteBytes(f.path(stateFile), text)
+		err = atomicfile.WriteBytes(d.path(stateFile), text)
 	}
 	if err != nil {
 		return fmt.Errorf("the site config can't be stored: %w", err)
 	}
-	f.state = s
+	d.state = s
 	return nil
 }
 
 // saveOrReject stores a new state. If that fails, it abandons any rollout, because a crash would not roll it
 // back, and the gateway starts with its previous config.
-func (f *Dir) saveOrReject(s configdata.State) {
-	if err := f.save(s); err != nil {
+func (d *Dir) saveOrReject(s configdata.State) {
+	if err := d.save(s); err != nil {
 		if s.Candidate != nil {
 			reject(&s, err.Error())
 		}
-		f.state = s
+		d.state = s
 	}
 }
 
 // Start returns the effective configuration for a gateway that is starting. If the previous process exited
 // during a rollout, Start first rolls it back.
-func (f *Dir) Start(c config.Sources) (config.Config, error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.allowRetry()
-	s := f.state
+func (d *Dir) Start(c config.Sources) (config.Config, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.allowRetry()
+	s := d.state
 	if s.Candidate != nil {
 		if s.Started {
-			f.rolledBack = s.Candidate
+			d.rolledBack = s.Candidate
 			reject(&s, reasonExited)
 		}
 		s.Started = s.Candidate != nil
-		f.saveOrReject(s)
+		d.saveOrReject(s)
 	}
-	next, err := f.install(c)
-	if err != nil && f.state.Candidate != nil {
-		s = f.state
-		f.rolledBack = f.state.Candidate
+	next, err := d.install(c)
+	if err != nil && d.state.Candidate != nil {
+		s = d.state
+		d.rolledBack = d.state.Candidate
 		reject(&s, err.Error())
-		f.saveOrReject(s)
-		next, err = f.install(c)
+		d.saveOrReject(s)
+		next, err = d.install(c)
 	}
-	if err != nil && f.state.Current != nil {
+	if err != nil && d.state.Current != nil {
 		if local, localErr := c.Local(); localErr == nil && local.IsSite() {
-			f.loadErr = fmt.Errorf("revision %d: %w", f.state.Current.Revision, err)
+			d.loadErr = fmt.Errorf("revision %d: %w", d.state.Current.Revision, err)
 			// The site config may name another cluster or topic, so the other gateways drain for this one.
 			defaults := config.Default()
 			local.Uplink = defaults.Uplink
@@ -185,24 +185,24 @@ func (f *Dir) Start(c config.Sources) (config.Config, error) {
 			err = nil
 		}
 	}
-	f.running = next
-	f.layers = next.Layers()
-	f.ignored = next.Ignored()
+	d.running = next
+	d.layers = next.Layers()
+	d.ignored = next.Ignored()
 	return next, err
 }
 
 // LoadError returns the reason that Start could not load the current site config, or nil. A member of a site
 // then runs with only its local config, because the others need its vote and its replicas. It must admit no clients.
-func (f *Dir) LoadError() error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.loadErr
+func (d *Dir) LoadError() error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.loadErr
 }
 
 // allowRetry gives a committed document that was rejected here another try at startup, since the operator may
 // have fixed the local config or the environment.
-func (f *Dir) allowRetry() {
-	s := f.state
+func (d *Dir) allowRetry() {
+	s := d.state
 	if s.Candidate != nil || s.Rejected == nil || !s.Rejected.Committed {
 		return
 	}
@@ -212,87 +212,87 @@ func (f *Dir) allowRetry() {
 	}
 	r.Restarts = false
 	s.Rejected = &r
-	f.saveOrReject(s)
+	d.saveOrReject(s)
 }
 
 // RolledBackAtStart returns the document that Start rolled back, or nil.
-func (f *Dir) RolledBackAtStart() *configdata.Document {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.rolledBack
+func (d *Dir) RolledBackAtStart() *configdata.Document {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.rolledBack
 }
 
 // Reload returns the effective configuration that the gateway would have if it restarted now, without a rollback.
-func (f *Dir) Reload() (config.Config, error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	c, err := f.install(f.running.Sources())
+func (d *Dir) Reload() (config.Config, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	c, err := d.install(d.running.Sources())
 	if err != nil {
 		return c, err
 	}
-	f.layers.Site = c.Layers().Site // a site config change triggers its own restart if it needs one
-	f.ignored = c.Ignored()
-	if !f.needsRestart(&c) {
-		f.layers = c.Layers()
+	d.layers.Site = c.Layers().Site // a site config change triggers its own restart if it needs one
+	d.ignored = c.Ignored()
+	if !d.needsRestart(&c) {
+		d.layers = c.Layers()
 	}
 	return c, nil
 }
 
 // Ignored returns config.Config.Ignored for the site config in effect.
-func (f *Dir) Ignored() []string {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.ignored
+func (d *Dir) Ignored() []string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.ignored
 }
 
 // Layers returns the inputs of the configuration in effect.
-func (f *Dir) Layers() config.Layers {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.layers
+func (d *Dir) Layers() config.Layers {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.layers
 }
 
 // install writes the files of the document in effect and returns the resulting configuration. It does not
 // rewrite unchanged files, which would make the gateway reload them. Afterward, config.CommittedSiteConfig
 // finds State.Current.
-func (f *Dir) install(c config.Sources) (config.Config, error) {
-	d := f.state.InEffect()
-	if d == nil {
-		if err := errors.Join(f.removeDir(filesDir), f.removeDir(previousDir)); err != nil {
+func (d *Dir) install(c config.Sources) (config.Config, error) {
+	doc := d.state.InEffect()
+	if doc == nil {
+		if err := errors.Join(d.removeDir(filesDir), d.removeDir(previousDir)); err != nil {
 			return config.Config{}, err
 		}
 		return c.Local()
 	}
-	if err := writeDocument(d, f.path(filesDir), ""); err != nil && f.usePrevious(d) != nil {
+	if err := writeDocument(doc, d.path(filesDir), ""); err != nil && d.usePrevious(doc) != nil {
 		return config.Config{}, err
 	}
-	if f.state.Candidate == nil {
-		if err := f.removeDir(previousDir); err != nil {
+	if d.state.Candidate == nil {
+		if err := d.removeDir(previousDir); err != nil {
 			return config.Config{}, err
 		}
 	}
-	return c.WithSiteConfig(filepath.Join(f.path(filesDir), textFile), f.state.Candidate == nil)
+	return c.WithSiteConfig(filepath.Join(d.path(filesDir), textFile), d.state.Candidate == nil)
 }
 
 // removeDir removes a subdirectory of the data directory. A missing or unreadable data directory is not an
 // error here, because the journal reports it more clearly.
-func (f *Dir) removeDir(name string) error {
-	if _, err := os.Lstat(f.path(name)); err != nil {
+func (d *Dir) removeDir(name string) error {
+	if _, err := os.Lstat(d.path(name)); err != nil {
 		return nil
 	}
-	return os.RemoveAll(f.path(name))
+	return os.RemoveAll(d.path(name))
 }
 
-// usePrevious restores the files that Begin saved, provided that they belong to d. It works even on a full
+// usePrevious restores the files that Begin saved, provided that they belong to doc. It works even on a full
 // disk.
-func (f *Dir) usePrevious(d *configdata.Document) error {
-	if err := writeDocument(d, f.path(previousDir), ""); err != nil { // writes nothing if they match
+func (d *Dir) usePrevious(doc *configdata.Document) error {
+	if err := writeDocument(doc, d.path(previousDir), ""); err != nil { // writes nothing if they match
 		return err
 	}
-	if err := os.RemoveAll(f.path(filesDir)); err != nil {
+	if err := os.RemoveAll(d.path(filesDir)); err != nil {
 		return err
 	}
-	return os.Rename(f.path(previousDir), f.path(filesDir))
+	return os.Rename(d.path(previousDir), d.path(filesDir))
 }
 
 // writeDocument writes the text and files of d to dir and removes any other files there. A file that has an
@@ -329,89 +329,89 @@ func writeDocument(d *configdata.Document, dir, reference string) error {
 	return err
 }
 
-// Validate returns the configuration that this gateway would have with d, and any errors in it.
-func (f *Dir) Validate(d *configdata.Document) (config.Config, error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.validateLocked(d)
+// Validate returns the configuration that this gateway would have with doc, and any errors in it.
+func (d *Dir) Validate(doc *configdata.Document) (config.Config, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.validateLocked(doc)
 }
 
-// validateLocked implements Validate. A nil d means no site config.
-func (f *Dir) validateLocked(d *configdata.Document) (next config.Config, err error) {
-	defer os.RemoveAll(f.path(candidateDir))
+// validateLocked implements Validate. A nil doc means no site config.
+func (d *Dir) validateLocked(doc *configdata.Document) (next config.Config, err error) {
+	defer os.RemoveAll(d.path(candidateDir))
 	path := ""
-	if d != nil {
-		if err := writeDocument(d, f.path(candidateDir), f.path(filesDir)); err != nil {
+	if doc != nil {
+		if err := writeDocument(doc, d.path(candidateDir), d.path(filesDir)); err != nil {
 			return next, err
 		}
-		path = filepath.Join(f.path(candidateDir), textFile)
+		path = filepath.Join(d.path(candidateDir), textFile)
 	}
-	if next, err = f.running.Sources().WithSiteConfig(path, d == f.state.Current); err == nil {
-		if err = f.check(next); err != nil { // report files by name, which is how the operator knows them
-			err = fault.Invalid.Errorf("%s", strings.ReplaceAll(err.Error(), f.path(candidateDir)+string(filepath.Separator), ""))
+	if next, err = d.running.Sources().WithSiteConfig(path, doc == d.state.Current); err == nil {
+		if err = d.check(next); err != nil { // report files by name, which is how the operator knows them
+			err = fault.Invalid.Errorf("%s", strings.ReplaceAll(err.Error(), d.path(candidateDir)+string(filepath.Separator), ""))
 		}
 	}
-	next.MoveFiles(f.path(candidateDir), f.path(filesDir))
+	next.MoveFiles(d.path(candidateDir), d.path(filesDir))
 	return next, err
 }
 
 // needsRestart reports whether switching to next requires a restart.
-func (f *Dir) needsRestart(next *config.Config) bool {
-	return slices.ContainsFunc(f.running.Changes(next), func(key string) bool { return key != hotReloadOption })
+func (d *Dir) needsRestart(next *config.Config) bool {
+	return slices.ContainsFunc(d.running.Changes(next), func(key string) bool { return key != hotReloadOption })
 }
 
-// Begin starts the rollout of d on this gateway. If needsRestart is true, the next process runs it. Otherwise
+// Begin starts the rollout of doc on this gateway. If needsRestart is true, the next process runs it. Otherwise
 // the gateway must reload its configuration. With forceRestart, needsRestart is always true.
-func (f *Dir) Begin(d *configdata.Document, forceRestart bool) (needsRestart bool, err error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	next, err := f.validateLocked(d)
+func (d *Dir) Begin(doc *configdata.Document, forceRestart bool) (needsRestart bool, err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	next, err := d.validateLocked(doc)
 	if err != nil {
 		return false, err
 	}
-	s := f.state
-	if err := writeDocument(cmp.Or(s.Current, new(configdata.Document)), f.path(previousDir), f.path(filesDir)); err != nil {
+	s := d.state
+	if err := writeDocument(cmp.Or(s.Current, new(configdata.Document)), d.path(previousDir), d.path(filesDir)); err != nil {
 		return false, err
 	}
 	// A bad certificate only shows up on a new connection, and by then the operator could no longer reach the
 	// site to fix it.
-	hasNewFiles := !maps.EqualFunc(d.Files, cmp.Or(s.Current, new(configdata.Document)).Files, configdata.IsSameFile)
-	proposedViaUpstream := d.Derived != nil && !d.Committed
+	hasNewFiles := !maps.EqualFunc(doc.Files, cmp.Or(s.Current, new(configdata.Document)).Files, configdata.IsSameFile)
+	proposedViaUpstream := doc.Derived != nil && !doc.Committed
 	mustReconnect := proposedViaUpstream && hasNewFiles
-	needsRestart = forceRestart || mustReconnect || f.needsRestart(&next)
-	s.Candidate = d
+	needsRestart = forceRestart || mustReconnect || d.needsRestart(&next)
+	s.Candidate = doc
 	s.Started = !needsRestart
-	return needsRestart, f.save(s)
+	return needsRestart, d.save(s)
 }
 
 // Commit ends the rollout and makes the given document the current one.
-func (f *Dir) Commit(committed *configdata.Document) error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if err := f.save(configdata.State{Current: committed}); err != nil {
+func (d *Dir) Commit(committed *configdata.Document) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if err := d.save(configdata.State{Current: committed}); err != nil {
 		return err
 	}
-	return os.RemoveAll(f.path(previousDir))
+	return os.RemoveAll(d.path(previousDir))
 }
 
 // Reject ends the rollout and returns to the previous site config. needsRestart has the same meaning as for
-// Begin. If no rollout is in progress, Reject only records that d cannot be used here.
-func (f *Dir) Reject(d *configdata.Document, reason string) (needsRestart bool, err error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	s := f.state
+// Begin. If no rollout is in progress, Reject only records that doc cannot be used here.
+func (d *Dir) Reject(doc *configdata.Document, reason string) (needsRestart bool, err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	s := d.state
 	wasRunning := s.Candidate != nil
 	if !wasRunning {
-		s.Candidate = d
+		s.Candidate = doc
 	}
 	reject(&s, reason)
 	if !wasRunning {
-		return false, f.save(s)
+		return false, d.save(s)
 	}
-	next, err := f.validateLocked(s.Current)
-	s.Rejected.Restarts = err != nil || f.needsRestart(&next)
-	_ = f.save(s)
-	f.state = s // even if the disk is full: the next process rolls back the stored rollout
+	next, err := d.validateLocked(s.Current)
+	s.Rejected.Restarts = err != nil || d.needsRestart(&next)
+	_ = d.save(s)
+	d.state = s // even if the disk is full: the next process rolls back the stored rollout
 	return s.Rejected.Restarts, nil
 }
 

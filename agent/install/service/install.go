@@ -31,13 +31,13 @@ type Change struct {
 // StartErrors lists the reasons the service cannot start. Any [*fault.Hinted] among them includes a hint.
 type StartErrors []error
 
-func (o StartErrors) Error() string {
-	return "the service can't start with this configuration:" + o.List()
+func (e StartErrors) Error() string {
+	return "the service can't start with this configuration:" + e.List()
 }
 
 // List returns the errors and their hints. Each starts a new, indented line.
-func (o StartErrors) List() (list string) {
-	for _, one := range o {
+func (e StartErrors) List() (list string) {
+	for _, one := range e {
 		list += "\n  " + one.Error()
 		if start, ok := errors.AsType[*fault.Hinted](one); ok {
 			list += "\n    " + start.Hint

@@ -53,34 +53,34 @@ func newTestHost(t *testing.T) *testHost {
 	return c
 }
 
-func (c *testHost) must(errs ...error) {
-	c.Helper()
+func (h *testHost) must(errs ...error) {
+	h.Helper()
 	if err := errors.Join(errs...); err != nil {
-		c.Fatal(err)
+		h.Fatal(err)
 	}
 }
 
 // find reads the unit again.
-func (c *testHost) find() {
+func (h *testHost) find() {
 	var err error
-	c.Service, err = Find()
-	c.must(err)
+	h.Service, err = Find()
+	h.must(err)
 }
 
 // text replaces ROOT with the root directory.
-func (c *testHost) text(s string) []byte { return []byte(strings.ReplaceAll(s, "ROOT", c.root)) }
+func (h *testHost) text(s string) []byte { return []byte(strings.ReplaceAll(s, "ROOT", h.root)) }
 
-func (c *testHost) put(name, text string, mode fs.FileMode) {
-	c.Helper()
-	c.must(os.MkdirAll(filepath.Dir(c.Path(name)), 0o755), os.WriteFile(c.Path(name), c.text(text), mode), os.Chmod(c.Path(name), mode))
+func (h *testHost) put(name, text string, mode fs.FileMode) {
+	h.Helper()
+	h.must(os.MkdirAll(filepath.Dir(h.Path(name)), 0o755), os.WriteFile(h.Path(name), h.text(text), mode), os.Chmod(h.Path(name), mode))
 }
 
 // files returns the owner, mode and content of the files under /etc.
-func (c *testHost) files() map[string]string {
+func (h *testHost) files() map[string]string {
 	all := map[string]string{}
-	c.must(filepath.Walk(c.Path("etc"), func(path string, info fs.FileInfo, err error) error {
+	h.must(filepath.Walk(h.Path("etc"), func(path string, info fs.FileInfo, err error) error {
 		if content, readErr := os.ReadFile(path); readErr == nil {
-			all[strings.TrimPrefix(path, c.Dir+"/")] = fmt.Sprintf("%d %o %s", info.Sys().(*syscall.Stat_t).Uid, info.Mode().Perm(), content)
+			all[strings.TrimPrefix(path, h.Dir+"/")] = fmt.Sprintf("%d %o %s", info.Sys().(*syscall.Stat_t).Uid, info.Mode().Perm(), content)
 		}
 		return err
 	}))

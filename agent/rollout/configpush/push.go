@@ -37,62 +37,62 @@ const pollInterval = time.Second
 
 // run proposes the document, waits until all gateways run it, and commits it. On an error it cancels the
 // rollout.
-func (t *push) run(parent context.Context) error {
-	t.sign(t.document)
-	if err := api.ProposeSiteConfig.Send(parent, t.client, api.Proposal{Document: *t.document, Force: t.force}); err != nil {
+func (p *push) run(parent context.Context) error {
+	p.sign(p.document)
+	if err := api.ProposeSiteConfig.Send(parent, p.client, api.Proposal{Document: *p.document, Force: p.force}); err != nil {
 		if errors.Is(err, fault.OutcomeUnknown) {
 			return fault.WithHint(err, "`cistern config show` shows whether the change is being rolled out; `cistern config cancel` rolls it back")
 		}
 		return fault.WithHint(err, "nothing was changed")
 	}
-	ctx, done := context.WithTimeout(parent, t.document.Timeout)
+	ctx, done := context.WithTimeout(parent, p.document.Timeout)
 	defer done()
-	err := t.awaitCommit(ctx)
+	err := p.awaitCommit(ctx)
 	if err == nil {
 		return nil
 	}
 	if parent.Err() != nil {
 		err = errors.New("interrupted: the change is not committed")
 	}
-	return t.rollBack(context.WithoutCancel(parent), err)
+	return p.rollBack(context.WithoutCancel(parent), err)
 }
 
 // rollBack cancels the rollout and returns reason with a hint that describes the result. It
 // returns nil if the site committed the change and only the response was lost. Both requests go through the
 // same gateway, so the commit is stored before the cancellation.
-func (t *push) rollBack(ctx context.Context, reason error) error {
+func (p *push) rollBack(ctx context.Context, reason error) error {
 	ctx, done := context.WithTimeout(ctx, cancelTimeout)
 	defer done()
 	for {
-		cancelErr := api.CancelSiteConfig.Send(ctx, t.client, configdata.Cancellation{Revision: t.document.Revision, Reason: reason.Error()})
-		site, err := api.GetSiteConfig.Send(ctx, t.client)
+		cancelErr := api.CancelSiteConfig.Send(ctx, p.client, configdata.Cancellation{Revision: p.document.Revision, Reason: reason.Error()})
+		site, err := api.GetSiteConfig.Send(ctx, p.client)
 		switch {
-		case err == nil && t.isInEffect(site):
+		case err == nil && p.isInEffect(site):
 			return nil
 		case err == nil && cancelErr == nil:
 			return fault.WithHint(reason, "the gateways roll back to their previous config")
 		case retry.Sleep(ctx, pollInterval) == nil:
-		case t.maybeCommitted:
+		case p.maybeCommitted:
 			return fault.WithHint(fault.OutcomeUnknown.Wrap(reason), "the site may still have committed it: check with `cistern config show` once a gateway responds")
 		default:
-			return fault.WithHint(reason, "the gateways automatically roll back to their previous config within "+human.Age(t.document.Timeout))
+			return fault.WithHint(reason, "the gateways automatically roll back to their previous config within "+human.Age(p.document.Timeout))
 		}
 	}
 }
 
 // isInEffect reports whether the site has committed the document, and prints a message if so.
-func (t *push) isInEffect(site *configdata.Site) bool {
-	if site.Committed == nil || site.Committed.Revision != t.document.Revision {
+func (p *push) isInEffect(site *configdata.Site) bool {
+	if site.Committed == nil || site.Committed.Revision != p.document.Revision {
 		return false
 	}
-	t.logf("revision %d is in effect on %s", t.document.Revision, human.Plural(len(site.Alive), "gateway"))
+	p.logf("revision %d is in effect on %s", p.document.Revision, human.Plural(len(site.Alive), "gateway"))
 	return true
 }
 
 // awaitCommit waits until every live gateway runs the document and then commits it. Each request uses a new
 // connection, which proves that the operator is not locked out.
-func (t *push) awaitCommit(ctx context.Context) error {
-	revision := t.document.Revision
+func (p *push) awaitCommit(ctx context.Context) error {
+	revision := p.document.Revision
 	reason := ""
 	setReason := func(err error) { // the rollout timeout also aborts the request, but that is not the real reason
 		if ctx.Err() == nil || reason == "" {
@@ -100,23 +100,23 @@ func (t *push) awaitCommit(ctx context.Context) error {
 		}
 	}
 	for {
-		site, err := api.GetSiteConfig.Send(ctx, t.client)
+		site, err := api.GetSiteConfig.Send(ctx, p.client)
 		if err != nil {
 			setReason(err)
 		} else {
-			if err := t.show(site); err != nil {
+			if err := p.show(site); err != nil {
 				return err
 			}
-			if t.isInEffect(site) {
+			if p.isInEffect(site) {
 				return nil
 			}
 			if missing := site.Missing(revision); len(missing) > 0 {
 				reason = describeLaggards(site, missing)
-			} else if err := t.commitIfHealthy(ctx); err != nil {
+			} else if err := p.commitIfHealthy(ctx); err != nil {
 				setReason(err)
 			} else {
 				reason = "the site has not stored the commit"
-				if site, err := api.GetSiteConfig.Send(ctx, t.client); err == nil && t.isInEffect(site) {
+				if site, err := api.GetSiteConfig.Send(ctx, p.client); err == nil && p.isInEffect(site) {
 					return nil
 				}
 			}
@@ -141,47 +141,47 @@ func describeLaggards(site *configdata.Site, missing []string) string {
 
 // commitIfHealthy commits the document if the site passes its health check. Otherwise the error says which
 // traffic is missing.
-func (t *push) commitIfHealthy(ctx context.Context) error {
-	health, err := api.CheckRollout.Send(ctx, t.client)
+func (p *push) commitIfHealthy(ctx context.Context) error {
+	health, err := api.CheckRollout.Send(ctx, p.client)
 	if err != nil {
 		return err
 	}
 	if health.Missing != "" {
 		missing := human.Printable(human.OneLine(health.Missing))
-		if missing != t.waitReason && !health.Watching {
-			t.waitReason = missing
-			t.logf("waiting: %s (--force skips this check)", missing)
+		if missing != p.waitReason && !health.Watching {
+			p.waitReason = missing
+			p.logf("waiting: %s (--force skips this check)", missing)
 		}
 		return errors.New(missing)
 	}
-	err = t.sendCommit(ctx)
-	t.maybeCommitted = t.maybeCommitted || errors.Is(err, fault.OutcomeUnknown)
-	if err == nil && health.UpstreamUnchecked && !t.force {
-		t.logf("not checked: the upstream, since it was not connected before; see `cistern status`")
+	err = p.sendCommit(ctx)
+	p.maybeCommitted = p.maybeCommitted || errors.Is(err, fault.OutcomeUnknown)
+	if err == nil && health.UpstreamUnchecked && !p.force {
+		p.logf("not checked: the upstream, since it was not connected before; see `cistern status`")
 	}
 	return err
 }
 
 // sign signs d if the operator has a key.
-func (t *push) sign(d *configdata.Document) {
-	if t.key != nil {
-		d.Sign(t.key)
+func (p *push) sign(d *configdata.Document) {
+	if p.key != nil {
+		d.Sign(p.key)
 	}
 }
 
 // sendCommit asks the gateway to commit the document.
-func (t *push) sendCommit(ctx context.Context) error {
-	committed := t.document.WithoutContent()
+func (p *push) sendCommit(ctx context.Context) error {
+	committed := p.document.WithoutContent()
 	committed.Committed = true
-	t.sign(committed)
-	return api.CommitSiteConfig.Send(ctx, t.client, *committed)
+	p.sign(committed)
+	return api.CommitSiteConfig.Send(ctx, p.client, *committed)
 }
 
 // show prints the gateways' progress. It returns an error if one of them has rejected the document.
-func (t *push) show(site *configdata.Site) error {
+func (p *push) show(site *configdata.Site) error {
 	for _, name := range slices.Sorted(maps.Keys(site.Reports)) {
 		r := site.Reports[name]
-		if r.Revision != t.document.Revision {
+		if r.Revision != p.document.Revision {
 			continue
 		}
 		if r.Phase == configdata.Rejected {
@@ -189,9 +189,9 @@ func (t *push) show(site *configdata.Site) error {
 		}
 		short := r
 		short.Reason = ""
-		if line := DescribeReport(short); r.Phase != configdata.Ready && t.printed[name] != line {
-			t.printed[name] = line
-			t.logf("%s: %s", name, line)
+		if line := DescribeReport(short); r.Phase != configdata.Ready && p.printed[name] != line {
+			p.printed[name] = line
+			p.logf("%s: %s", name, line)
 		}
 	}
 	return nil

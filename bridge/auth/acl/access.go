@@ -139,32 +139,32 @@ type permissions struct {
 }
 
 // current returns the rules that currently apply to the client.
-func (r *permissions) current() *clientRules {
-	rules := r.file.rules.Load()
-	c := r.rules.Load()
+func (p *permissions) current() *clientRules {
+	rules := p.file.rules.Load()
+	c := p.rules.Load()
 	if c == nil || c.file != rules {
-		c = rules.forClient(r.user, r.client)
-		r.rules.Store(c)
+		c = rules.forClient(p.user, p.client)
+		p.rules.Store(c)
 	}
 	return c
 }
 
-func (r *permissions) MayPublish(topic string) bool { return r.current().find(topic)&write != 0 }
+func (p *permissions) MayPublish(topic string) bool { return p.current().find(topic)&write != 0 }
 
-func (r *permissions) MayReceive(topic string) bool { return r.current().find(topic)&read != 0 }
+func (p *permissions) MayReceive(topic string) bool { return p.current().find(topic)&read != 0 }
 
-func (r *permissions) MaySubscribe(filter string) bool { return r.current().maySubscribe(filter) }
+func (p *permissions) MaySubscribe(filter string) bool { return p.current().maySubscribe(filter) }
 
-func (r *permissions) MayReceiveAll(filter string, except ...string) bool {
-	return r.current().mayUseAll(read, filter, except)
+func (p *permissions) MayReceiveAll(filter string, except ...string) bool {
+	return p.current().mayUseAll(read, filter, except)
 }
 
-func (r *permissions) MayPublishAll(filter string) bool {
-	return r.current().mayUseAll(write, filter, nil)
+func (p *permissions) MayPublishAll(filter string) bool {
+	return p.current().mayUseAll(write, filter, nil)
 }
 
-func (r *permissions) IsEmpty() bool {
-	c := r.current()
+func (p *permissions) IsEmpty() bool {
+	c := p.current()
 	return !grantsAny(c.userRules, c.userRules) && !grantsAny(c.patterns, c.userRules, c.patterns)
 }
 

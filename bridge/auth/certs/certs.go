@@ -57,30 +57,30 @@ func (c Client) Open(passwordFile string) (*Credentials, error) {
 
 // TLS returns the configuration for the next connection, or nil if TLS is disabled. The caller must not
 // modify it.
-func (l *Credentials) TLS() *tls.Config {
-	c, _ := l.tls.Get() // Problem returns the error
+func (creds *Credentials) TLS() *tls.Config {
+	c, _ := creds.tls.Get() // Problem returns the error
 	return c
 }
 
 // Password returns the password for the next connection, or "" if there is no password file.
-func (l *Credentials) Password() string {
-	password, _ := l.password.Get() // Problem returns the error
+func (creds *Credentials) Password() string {
+	password, _ := creds.password.Get() // Problem returns the error
 	return password
 }
 
-func (l *Credentials) readError() error {
-	_, tlsErr := l.tls.Get()
-	_, passwordErr := l.password.Get()
+func (creds *Credentials) readError() error {
+	_, tlsErr := creds.tls.Get()
+	_, passwordErr := creds.password.Get()
 	return cmp.Or(tlsErr, passwordErr)
 }
 
 // Problem returns an error if the gateway would fail to start with the current files, because one is
 // unreadable or invalid, or because other users can read a secret.
-func (l *Credentials) Problem() error {
-	if err := l.readError(); err != nil {
+func (creds *Credentials) Problem() error {
+	if err := creds.readError(); err != nil {
 		return fmt.Errorf("%w; the previous contents stay in use until the gateway is restarted", err)
 	}
-	for _, path := range l.secrets {
+	for _, path := range creds.secrets {
 		if info, err := os.Stat(path); err == nil && sys.IsExposed(info) {
 			return fmt.Errorf("%s may read %s, so the gateway will not start again: `%s`", sys.ExposedTo(info), path, sys.ProtectCommand(path))
 		}

@@ -14,22 +14,22 @@ type CredentialSet struct {
 
 // Open is like [Client.Open] and returns the same errors, but also remembers the result for
 // [CredentialSet.Problems].
-func (l *CredentialSet) Open(files Client, passwordFile string) (*Credentials, error) {
+func (s *CredentialSet) Open(files Client, passwordFile string) (*Credentials, error) {
 	creds, err := files.Open(passwordFile)
 	if err != nil {
 		return nil, err
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.all = append(l.all, creds)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.all = append(s.all, creds)
 	return creds, nil
 }
 
 // Problems returns the current [Credentials.Problem] of every member of the set that has one.
-func (l *CredentialSet) Problems() (errs []error) {
-	l.mu.Lock()
-	all := slices.Clone(l.all)
-	l.mu.Unlock()
+func (s *CredentialSet) Problems() (errs []error) {
+	s.mu.Lock()
+	all := slices.Clone(s.all)
+	s.mu.Unlock()
 	for _, creds := range all {
 		if err := creds.Problem(); err != nil {
 			errs = append(errs, err)

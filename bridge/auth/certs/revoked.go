@@ -131,7 +131,7 @@ type Peer struct {
 }
 
 // NewPeer returns the Peer for a new connection. Call it before the handshake.
-func (k *Reloader) NewPeer() Peer { return Peer{reloader: k, roots: k.currentTrust().roots} }
+func (r *Reloader) NewPeer() Peer { return Peer{reloader: r, roots: r.currentTrust().roots} }
 
 // Check returns a [*ClientError] if the certificate has been revoked or its CA removed since the handshake.
 // The error may wrap [ErrRevoked] or [ErrNoRevocationList]. Signatures are verified again only if the CAs

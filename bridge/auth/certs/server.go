@@ -107,9 +107,9 @@ func (s Server) Open() *Reloader {
 }
 
 // Config returns the listener's TLS configuration. Each new connection uses the current certificate.
-func (k *Reloader) Config() *tls.Config {
+func (r *Reloader) Config() *tls.Config {
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
-		l, err := k.value.Get()
+		l, err := r.value.Get()
 		if l.config == nil {
 			return nil, err
 		}
@@ -120,8 +120,8 @@ func (k *Reloader) Config() *tls.Config {
 // Certificate returns the certificate in use, or nil if none has been loaded yet. The error means that the
 // current files are unreadable or invalid, in which case the certificate may come from an earlier version of
 // them.
-func (k *Reloader) Certificate() (*x509.Certificate, error) {
-	l, err := k.value.Get()
+func (r *Reloader) Certificate() (*x509.Certificate, error) {
+	l, err := r.value.Get()
 	if err != nil && l.leaf != nil {
 		err = fmt.Errorf("%w; the previous certificate stays in use until the gateway is restarted", err)
 	}
@@ -129,18 +129,18 @@ func (k *Reloader) Certificate() (*x509.Certificate, error) {
 }
 
 // Revision returns a number that increases whenever the result of [Peer.Check] may have changed.
-func (k *Reloader) Revision() uint64 {
-	l, _ := k.value.Get()
+func (r *Reloader) Revision() uint64 {
+	l, _ := r.value.Get()
 	return l.loads
 }
 
-func (k *Reloader) currentTrust() trustStore {
-	l, _ := k.value.Get()
+func (r *Reloader) currentTrust() trustStore {
+	l, _ := r.value.Get()
 	return l.trust
 }
 
 // User is like [Server.User] and returns the same errors.
-func (k *Reloader) User(c *tls.ConnectionState) (string, error) { return k.files.User(c) }
+func (r *Reloader) User(c *tls.ConnectionState) (string, error) { return r.files.User(c) }
 
 // load reads the files. previous is the result of the last successful load.
 func (s Server) load(previous serverState) (serverState, error) {

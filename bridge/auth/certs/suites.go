@@ -112,18 +112,18 @@ func (s *Server) setProtocol(c *tls.Config) (err error) {
 }
 
 // Versions returns the TLS versions that the listener allows.
-func (k *Reloader) Versions() []string {
-	if len(k.files.Versions) == 0 {
+func (r *Reloader) Versions() []string {
+	if len(r.files.Versions) == 0 {
 		return []string{TLS12, TLS13}
 	}
-	return k.files.Versions
+	return r.files.Versions
 }
 
 // CipherProblem explains that a client supports none of the listener's cipher suites, and suggests a fix.
 // cert is the listener's certificate.
-func (k *Reloader) CipherProblem(cert *x509.Certificate) string {
+func (r *Reloader) CipherProblem(cert *x509.Certificate) string {
 	problem := fmt.Sprintf("it has no cipher suite that this listener allows with its %s certificate", cert.PublicKeyAlgorithm)
-	allowed, _ := Suites(k.files.CipherSuites)
+	allowed, _ := Suites(r.files.CipherSuites)
 	if !slices.Equal(SuiteNames(allowed), []string{DefaultSuites, LegacySuites}) {
 		problem += `: for an old device, set cipher_suites = ["default", "legacy"] in the listener`
 	} else {

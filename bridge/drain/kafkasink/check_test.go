@@ -33,10 +33,10 @@ type checkCase struct {
 }
 
 // run checks the cluster for stream t, reports and commands, and fails if the check modifies anything.
-func (test checkCase) run(t *testing.T, c *testUpstream) {
+func (cc checkCase) run(t *testing.T, c *testUpstream) {
 	cfg := Config{Client: kafka.Config{Brokers: c.seeds[:1], Dial: c.dial}, CreateTopics: true}
-	if test.prepare != nil {
-		test.prepare(c, &cfg)
+	if cc.prepare != nil {
+		cc.prepare(c, &cfg)
 	}
 	writes := c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce, kmsg.OffsetCommit, kmsg.FindCoordinator, kmsg.CreateTopics, kmsg.Metadata},
 		Observe: true, Count: -1, When: func(req kmsg.Request) bool {
@@ -64,13 +64,13 @@ func (test checkCase) run(t *testing.T, c *testUpstream) {
 		}
 	}
 	text.WriteString("Guarantee: " + r.Guarantee)
-	for _, want := range test.want {
+	for _, want := range cc.want {
 		if !regexp.MustCompile("(?m)^" + want).MatchString(text.String()) {
 			t.Errorf("no line matches %q in:\n%s", want, &text)
 		}
 	}
-	if got := preflight.Worst(r.Findings); got != test.worst {
-		t.Errorf("the worst result is %s, want %s:\n%s", got, test.worst, &text)
+	if got := preflight.Worst(r.Findings); got != cc.worst {
+		t.Errorf("the worst result is %s, want %s:\n%s", got, cc.worst, &text)
 	}
 	if n := writes.Hits(); n > 0 {
 		t.Errorf("the check sent %d requests that may change the cluster", n)

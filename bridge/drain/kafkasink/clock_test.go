@@ -26,9 +26,9 @@ const (
 
 // limitTimes makes the broker reject timestamps as Kafka does, with limits in milliseconds. A terse broker
 // leaves the error message out of its response. It returns a counter of the rejections.
-func (c *testUpstream) limitTimes(before, after int64, isTerse bool) *atomic.Int64 {
+func (tu *testUpstream) limitTimes(before, after int64, isTerse bool) *atomic.Int64 {
 	rejections := new(atomic.Int64)
-	c.control(kmsg.Produce, func(r kmsg.Request) kmsg.Response {
+	tu.control(kmsg.Produce, func(r kmsg.Request) kmsg.Response {
 		topic := r.(*kmsg.ProduceRequest).Topics[0]
 		response := kmsg.ProduceResponseTopicPartition{}
 		now, index := time.Now().UnixMilli(), int32(0)

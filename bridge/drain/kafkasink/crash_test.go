@@ -32,11 +32,11 @@ import (
 // crash starts a gateway that crashes at a given step. The returned function waits for the crash and returns
 // the setup for the next gateway. That setup is the same except that it uses the state left on disk, with or
 // without the unsynced writes, and different batch boundaries.
-func (c *testUpstream) crash(crash *sinktest.Crash, s setup, logs ...*sinktest.Log) (awaitCrash func(keepUnsynced bool) setup) {
+func (tu *testUpstream) crash(crash *sinktest.Crash, s setup, logs ...*sinktest.Log) (awaitCrash func(keepUnsynced bool) setup) {
 	first := s
 	first.state, first.wrap = sinktest.NewState(), crash.Wrap
 	first.state.Step = crash.Step
-	g := c.gateway(first, logs...)
+	g := tu.gateway(first, logs...)
 	return func(keepUnsynced bool) setup {
 		g.AwaitDrained(crash.Done, logs...)
 		g.Stop()
@@ -107,10 +107,10 @@ func TestCrashWithTwoFlows(t *testing.T) {
 }
 
 // expectAnyOrder checks that the upstream has each of these values exactly once, in any order.
-func (c *testUpstream) expectAnyOrder(topic string, want []string) {
-	c.t.Helper()
-	if got := c.read(topic, 0); !slices.Equal(slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(want))) {
-		c.t.Errorf("%s: sorted records upstream (-want +got):\n%s", topic, cmp.Diff(slices.Sorted(slices.Values(want)), slices.Sorted(slices.Values(got))))
+func (tu *testUpstream) expectAnyOrder(topic string, want []string) {
+	tu.t.Helper()
+	if got := tu.read(topic, 0); !slices.Equal(slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(want))) {
+		tu.t.Errorf("%s: sorted records upstream (-want +got):\n%s", topic, cmp.Diff(slices.Sorted(slices.Values(want)), slices.Sorted(slices.Values(got))))
 	}
 }
 

@@ -166,9 +166,9 @@ type arrivals struct {
 }
 
 // watchArrivals starts measuring the records of a partition.
-func (c *testUpstream) watchArrivals(partition int32) *arrivals {
+func (tu *testUpstream) watchArrivals(partition int32) *arrivals {
 	a := new(arrivals)
-	c.control(kmsg.Produce, func(req kmsg.Request) kmsg.Response {
+	tu.control(kmsg.Produce, func(req kmsg.Request) kmsg.Response {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		for _, p := range req.(*kmsg.ProduceRequest).Topics[0].Partitions {

@@ -21,9 +21,9 @@ import (
 )
 
 // describeProducer makes DescribeProducers list a producer of topic "t", until forget is called.
-func (c *testUpstream) describeProducer(producer int64, lastSequence int32) (forget func()) {
+func (tu *testUpstream) describeProducer(producer int64, lastSequence int32) (forget func()) {
 	var forgotten atomic.Bool
-	c.control(kmsg.DescribeProducers, func(req kmsg.Request) kmsg.Response {
+	tu.control(kmsg.DescribeProducers, func(req kmsg.Request) kmsg.Response {
 		if forgotten.Load() {
 			return nil
 		}
@@ -170,13 +170,13 @@ var blindBrokers = map[string]func(*testUpstream) (restore func()){
 // individual records.
 type withoutIDs struct{ drain.Sink }
 
-func (s withoutIDs) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.OpenOptions) (drain.Sender, error) {
+func (w withoutIDs) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.OpenOptions) (drain.Sender, error) {
 	locate := opening.Locate
 	opening.Locate = func(ctx context.Context, up drain.Upstream) error {
 		up.Reader = readerWithoutIDs{up.Reader}
 		return locate(ctx, up)
 	}
-	return s.Sink.Open(ctx, p, c, opening)
+	return w.Sink.Open(ctx, p, c, opening)
 }
 
 type readerWithoutIDs struct{ drain.Reader }

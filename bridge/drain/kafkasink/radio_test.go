@@ -81,9 +81,9 @@ type coverage struct {
 }
 
 // intermittent returns the setup of a gateway that reaches the upstream only during contacts.
-func (c *testUpstream) intermittent() (*coverage, setup) {
-	v, dial := &coverage{link: sinktest.Satellite()}, c.dial
-	c.dial = func(ctx context.Context, network, address string) (net.Conn, error) {
+func (tu *testUpstream) intermittent() (*coverage, setup) {
+	v, dial := &coverage{link: sinktest.Satellite()}, tu.dial
+	tu.dial = func(ctx context.Context, network, address string) (net.Conn, error) {
 		for v.down.Load() && retry.Sleep(ctx, 100*time.Millisecond) == nil {
 		}
 		if err := retry.Sleep(ctx, v.link.RoundTrip); err != nil {
@@ -91,7 +91,7 @@ func (c *testUpstream) intermittent() (*coverage, setup) {
 		}
 		return dial(ctx, network, address)
 	}
-	c.control(kmsg.Produce, func(kmsg.Request) kmsg.Response {
+	tu.control(kmsg.Produce, func(kmsg.Request) kmsg.Response {
 		v.first.CompareAndSwap(nil, new(time.Now()))
 		return nil
 	})
@@ -101,15 +101,15 @@ func (c *testUpstream) intermittent() (*coverage, setup) {
 const contactTime = 30 * time.Second
 
 // contact provides coverage after a gap, and returns the time until the first record, or contactTime if none arrives.
-func (v *coverage) contact(gap time.Duration) time.Duration {
+func (c *coverage) contact(gap time.Duration) time.Duration {
 	time.Sleep(gap)
 	began := time.Now()
-	v.first.Store(nil)
-	v.down.Store(false)
+	c.first.Store(nil)
+	c.down.Store(false)
 	time.Sleep(contactTime)
-	v.down.Store(true)
-	v.network.Cut()
-	if at := v.first.Load(); at != nil {
+	c.down.Store(true)
+	c.network.Cut()
+	if at := c.first.Load(); at != nil {
 		return at.Sub(began)
 	}
 	return contactTime

@@ -276,19 +276,19 @@ func (r *row) checkStopped(t *testing.T, g *gateway, e *kerr.Error, fault *kfake
 
 // expectTimes checks that each upstream record has its original time, either as its timestamp or in the
 // header.
-func (c *testUpstream) expectTimes(log *sinktest.Log) {
-	c.t.Helper()
+func (tu *testUpstream) expectTimes(log *sinktest.Log) {
+	tu.t.Helper()
 	want := map[string]int64{}
-	for rest := stored(c.t, log); len(rest) > 0; {
+	for rest := stored(tu.t, log); len(rest) > 0; {
 		b, next, err := batch.Next(rest)
-		await.NoError(c.t, err)
+		await.NoError(tu.t, err)
 		for r, err := range batch.Records(b, batch.MaxDecodedBytes) {
-			await.NoError(c.t, err)
+			await.NoError(tu.t, err)
 			want[string(r.Value)] = r.Timestamp
 		}
 		rest = next
 	}
-	for _, r := range c.records(log.ID.Stream, log.ID.Partition) {
+	for _, r := range tu.records(log.ID.Stream, log.ID.Partition) {
 		got := r.Timestamp.UnixMilli()
 		for _, h := range r.Headers {
 			if h.Key == record.HeaderTime {
@@ -296,7 +296,7 @@ func (c *testUpstream) expectTimes(log *sinktest.Log) {
 			}
 		}
 		if got != want[string(r.Value)] {
-			c.t.Errorf("upstream time of record %s: got %d, want %d", r.Value, got, want[string(r.Value)])
+			tu.t.Errorf("upstream time of record %s: got %d, want %d", r.Value, got, want[string(r.Value)])
 		}
 	}
 }
@@ -392,7 +392,7 @@ func TestRandomFaults(t *testing.T) {
 // addRandomFault makes the upstream handle one request type by returning an error code, closing the
 // connection, or not responding. It skips the codes that permanently reject or acknowledge a record.
 // remove returns how many requests of a lookup the fault has denied.
-func (c *testUpstream) addRandomFault(random *rand.Rand) (remove func() int) {
+func (tu *testUpstream) addRandomFault(random *rand.Rand) (remove func() int) {
 	key := sequenceRequests[random.IntN(len(sequenceRequests))]
 	kind := random.IntN(6)
 	if kind > 1 {
@@ -401,7 +401,7 @@ func (c *testUpstream) addRandomFault(random *rand.Rand) (remove func() int) {
 		for key == kmsg.Produce && (produceKinds[e.Code] == drain.Rejected || e == kerr.DuplicateSequenceNumber) {
 			e = all[random.IntN(len(all))]
 		}
-		fault := c.fail(e, key)
+		fault := tu.fail(e, key)
 		return func() int {
 			fault.Remove()
 			if (key == kmsg.Fetch || key == kmsg.ListOffsets) && denied[e.Code] == drain.Denied {
@@ -411,12 +411,12 @@ func (c *testUpstream) addRandomFault(random *rand.Rand) (remove func() int) {
 		}
 	}
 	var removed atomic.Bool
-	c.fake.ControlKey(int16(key), func(kmsg.Request) (kmsg.Response, error, bool) {
+	tu.fake.ControlKey(int16(key), func(kmsg.Request) (kmsg.Response, error, bool) {
 		if removed.Load() {
-			c.fake.DropControl()
+			tu.fake.DropControl()
 			return nil, nil, false
 		}
-		c.fake.KeepControl()
+		tu.fake.KeepControl()
 		if kind == 0 {
 			return nil, nil, true
 		}

@@ -25,8 +25,8 @@ const day = 24 * time.Hour
 
 // rejectSettings makes the cluster reject new topics that have one of these settings, each given as
 // "name=value" or a prefix of that.
-func (c *testUpstream) rejectSettings(rejected ...string) {
-	c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.CreateTopics}, Err: kerr.PolicyViolation, Count: -1, When: func(req kmsg.Request) bool {
+func (tu *testUpstream) rejectSettings(rejected ...string) {
+	tu.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.CreateTopics}, Err: kerr.PolicyViolation, Count: -1, When: func(req kmsg.Request) bool {
 		return slices.ContainsFunc(req.(*kmsg.CreateTopicsRequest).Topics[0].Configs, func(s kmsg.CreateTopicsRequestTopicConfig) bool {
 			return slices.ContainsFunc(rejected, func(prefix string) bool { return strings.HasPrefix(s.Name+"="+*s.Value, prefix) })
 		})

@@ -136,31 +136,31 @@ func fakeUpstream(t testing.TB, opts ...kfake.Opt) *testUpstream {
 }
 
 // start starts the kfake cluster, or restarts it after Close.
-func (c *testUpstream) start() {
-	c.t.Helper()
-	fake, err := kfake.NewCluster(c.opts...)
-	await.NoError(c.t, err)
-	c.t.Cleanup(fake.Close)
-	c.fake, c.seeds = fake, fake.ListenAddrs()
+func (tu *testUpstream) start() {
+	tu.t.Helper()
+	fake, err := kfake.NewCluster(tu.opts...)
+	await.NoError(tu.t, err)
+	tu.t.Cleanup(fake.Close)
+	tu.fake, tu.seeds = fake, fake.ListenAddrs()
 }
 
 // client returns a Kafka client, which is closed at the end of the test.
-func (c *testUpstream) client(opts ...kgo.Opt) *kgo.Client {
-	c.t.Helper()
-	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(c.seeds...), kgo.Dialer(c.dial), kgo.DisableClientMetrics())...)
-	await.NoError(c.t, err)
-	c.t.Cleanup(client.Close)
+func (tu *testUpstream) client(opts ...kgo.Opt) *kgo.Client {
+	tu.t.Helper()
+	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(tu.seeds...), kgo.Dialer(tu.dial), kgo.DisableClientMetrics())...)
+	await.NoError(tu.t, err)
+	tu.t.Cleanup(client.Close)
 	return client
 }
 
-func (c *testUpstream) admin() *kadm.Client { return kadm.NewClient(c.client()) }
+func (tu *testUpstream) admin() *kadm.Client { return kadm.NewClient(tu.client()) }
 
-func (c *testUpstream) create(topic string, partitions int32) {
-	c.t.Helper()
-	client := c.client()
+func (tu *testUpstream) create(topic string, partitions int32) {
+	tu.t.Helper()
+	client := tu.client()
 	defer client.Close()
-	_, err := kadm.NewClient(client).CreateTopic(c.t.Context(), partitions, -1, nil, topic)
-	await.NoError(c.t, err)
+	_, err := kadm.NewClient(client).CreateTopic(tu.t.Context(), partitions, -1, nil, topic)
+	await.NoError(tu.t, err)
 }
 
 var names atomic.Int64
@@ -169,9 +169,9 @@ var names atomic.Int64
 func uniqueName() string { return fmt.Sprintf("s-%d-%d", os.Getpid(), names.Add(1)) }
 
 // newLog returns a log with batches of ten records, and creates a single-partition upstream topic for it.
-func (c *testUpstream) newLog(batches int) *sinktest.Log {
-	log := sinktest.NewLog(uniqueName(), 0).Fill(c.t, batches, 10)
-	c.create(log.ID.Stream, 1)
+func (tu *testUpstream) newLog(batches int) *sinktest.Log {
+	log := sinktest.NewLog(uniqueName(), 0).Fill(tu.t, batches, 10)
+	tu.create(log.ID.Stream, 1)
 	return log
 }
 
@@ -202,27 +202,27 @@ func stored(t testing.TB, log *sinktest.Log) []byte {
 }
 
 // fail makes the upstream respond to the given request types with an error until the fault is removed.
-func (c *testUpstream) fail(e *kerr.Error, keys ...kmsg.Key) *kfake.FaultHandle {
-	return c.fake.Fault(kfake.Fault{Keys: keys, Err: e, Count: -1})
+func (tu *testUpstream) fail(e *kerr.Error, keys ...kmsg.Key) *kfake.FaultHandle {
+	return tu.fake.Fault(kfake.Fault{Keys: keys, Err: e, Count: -1})
 }
 
 // failProduce makes the upstream reject count batches that match when, or all of them if count is -1.
-func (c *testUpstream) failProduce(e *kerr.Error, count int, when func(b []byte) bool) *kfake.FaultHandle {
-	return c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: e, Count: count, When: func(req kmsg.Request) bool {
+func (tu *testUpstream) failProduce(e *kerr.Error, count int, when func(b []byte) bool) *kfake.FaultHandle {
+	return tu.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: e, Count: count, When: func(req kmsg.Request) bool {
 		return when == nil || when(req.(*kmsg.ProduceRequest).Topics[0].Partitions[0].Records)
 	}})
 }
 
 // count counts requests of the given types.
-func (c *testUpstream) count(keys ...kmsg.Key) *kfake.FaultHandle {
-	return c.fake.Fault(kfake.Fault{Keys: keys, Observe: true, Count: -1})
+func (tu *testUpstream) count(keys ...kmsg.Key) *kfake.FaultHandle {
+	return tu.fake.Fault(kfake.Fault{Keys: keys, Observe: true, Count: -1})
 }
 
 // control intercepts all requests of a type. If the handler returns nil, the upstream handles the request
 // normally.
-func (c *testUpstream) control(key kmsg.Key, response func(kmsg.Request) kmsg.Response) {
-	c.fake.ControlKey(int16(key), func(req kmsg.Request) (kmsg.Response, error, bool) {
-		c.fake.KeepControl()
+func (tu *testUpstream) control(key kmsg.Key, response func(kmsg.Request) kmsg.Response) {
+	tu.fake.ControlKey(int16(key), func(req kmsg.Request) (kmsg.Response, error, bool) {
+		tu.fake.KeepControl()
 		resp := response(req)
 		return resp, nil, resp != nil
 	})
@@ -236,30 +236,30 @@ func produceResponse(req kmsg.Request, response kmsg.ProduceResponseTopicPartiti
 }
 
 // alter changes a topic config.
-func (c *testUpstream) alter(topic, key, value string) {
-	c.t.Helper()
+func (tu *testUpstream) alter(topic, key, value string) {
+	tu.t.Helper()
 	change := []kadm.AlterConfig{{Name: key, Value: &value}}
-	_, err := c.admin().AlterTopicConfigs(c.t.Context(), change, topic)
-	await.NoError(c.t, err)
+	_, err := tu.admin().AlterTopicConfigs(tu.t.Context(), change, topic)
+	await.NoError(tu.t, err)
 }
 
-func (c *testUpstream) remove(topic string) {
-	c.t.Helper()
-	client := c.client()
+func (tu *testUpstream) remove(topic string) {
+	tu.t.Helper()
+	client := tu.client()
 	defer client.Close()
-	_, err := kadm.NewClient(client).DeleteTopic(c.t.Context(), topic)
-	await.NoError(c.t, err)
+	_, err := kadm.NewClient(client).DeleteTopic(tu.t.Context(), topic)
+	await.NoError(tu.t, err)
 }
 
-func (c *testUpstream) forMode(m Mode) *testUpstream { c.mode = m; return c }
+func (tu *testUpstream) forMode(m Mode) *testUpstream { tu.mode = m; return tu }
 
 // read returns the values in an upstream partition, as a consumer would see them in the cluster's mode.
-func (c *testUpstream) read(topic string, partition int32) []string {
-	c.t.Helper()
+func (tu *testUpstream) read(topic string, partition int32) []string {
+	tu.t.Helper()
 	var values []string
 	seen := map[string]bool{}
-	for _, r := range c.records(topic, partition) {
-		if c.mode == ModeAtLeastOnce && seen[string(r.Value)] {
+	for _, r := range tu.records(topic, partition) {
+		if tu.mode == ModeAtLeastOnce && seen[string(r.Value)] {
 			continue
 		}
 		seen[string(r.Value)] = true
@@ -269,22 +269,22 @@ func (c *testUpstream) read(topic string, partition int32) []string {
 }
 
 // records returns the records in an upstream partition.
-func (c *testUpstream) records(topic string, partition int32) []*kgo.Record {
-	c.t.Helper()
-	ctx := await.Context(c.t)
+func (tu *testUpstream) records(topic string, partition int32) []*kgo.Record {
+	tu.t.Helper()
+	ctx := await.Context(tu.t)
 	opts := []kgo.Opt{kgo.FetchMaxWait(10 * time.Millisecond),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {partition: kgo.NewOffset().AtStart()}})}
-	client := c.client(opts...)
+	client := tu.client(opts...)
 	defer client.Close()
 	admin := kadm.NewClient(client)
 	ends, err := admin.ListEndOffsets(ctx, topic)
-	await.NoError(c.t, err)
+	await.NoError(tu.t, err)
 	end, _ := ends.Lookup(topic, partition)
 	var records []*kgo.Record
 	for next := int64(0); next < end.Offset; {
 		fetches := client.PollFetches(ctx)
 		if err := fetches.Err(); err != nil {
-			c.t.Fatalf("reading upstream partition %s/%d at offset %d of %d: %v", topic, partition, next, end.Offset, err)
+			tu.t.Fatalf("reading upstream partition %s/%d at offset %d of %d: %v", topic, partition, next, end.Offset, err)
 		}
 		fetches.EachRecord(func(r *kgo.Record) {
 			next = r.Offset + 1
@@ -295,19 +295,19 @@ func (c *testUpstream) records(topic string, partition int32) []*kgo.Record {
 }
 
 // expect checks that an upstream partition contains exactly these values, in order.
-func (c *testUpstream) expect(topic string, partition int32, want []string) {
-	c.t.Helper()
-	if got := c.read(topic, partition); !slices.Equal(got, want) {
+func (tu *testUpstream) expect(topic string, partition int32, want []string) {
+	tu.t.Helper()
+	if got := tu.read(topic, partition); !slices.Equal(got, want) {
 		different := len(slices.Compact(slices.Sorted(slices.Values(got))))
-		c.t.Errorf("upstream partition %s/%d: got %d records, %d distinct; want %d in order", topic, partition, len(got), different, len(want))
+		tu.t.Errorf("upstream partition %s/%d: got %d records, %d distinct; want %d in order", topic, partition, len(got), different, len(want))
 	}
 }
 
 // expectAll checks that a log's upstream partition contains its records exactly once and in order, except for
 // those at the given offsets.
-func (c *testUpstream) expectAll(log *sinktest.Log, except ...int64) {
-	c.t.Helper()
-	c.expect(log.ID.Stream, log.ID.Partition, log.Values(except...))
+func (tu *testUpstream) expectAll(log *sinktest.Log, except ...int64) {
+	tu.t.Helper()
+	tu.expect(log.ID.Stream, log.ID.Partition, log.Values(except...))
 }
 
 // othersValue is the prefix of the records written by writeOthers.
@@ -315,21 +315,21 @@ const othersValue = "other"
 
 // writeOthers writes single-record batches to topic "t", like another site that does not use an idempotent
 // producer.
-func (c *testUpstream) writeOthers(batches, bytes int) {
-	c.t.Helper()
-	client := c.client(kgo.DisableIdempotentWrite(), kgo.ProducerBatchCompression(kgo.NoCompression()))
+func (tu *testUpstream) writeOthers(batches, bytes int) {
+	tu.t.Helper()
+	client := tu.client(kgo.DisableIdempotentWrite(), kgo.ProducerBatchCompression(kgo.NoCompression()))
 	defer client.Close()
 	for range batches {
 		r := &kgo.Record{Topic: "t", Value: fmt.Appendf(nil, "%-*s", bytes, othersValue)}
-		await.NoError(c.t, client.ProduceSync(c.t.Context(), r).FirstErr())
+		await.NoError(tu.t, client.ProduceSync(tu.t.Context(), r).FirstErr())
 	}
 }
 
 // expectReported checks that a log's upstream partition contains its records in order, except for those at
 // the given offsets, and that the gateway has reported every duplicate. It ignores records written by
 // writeOthers.
-func (c *testUpstream) expectReported(log *sinktest.Log, reported []status.InDoubtRange, except ...int64) {
-	c.t.Helper()
+func (tu *testUpstream) expectReported(log *sinktest.Log, reported []status.InDoubtRange, except ...int64) {
+	tu.t.Helper()
 	mayRepeat := map[string]bool{}
 	for _, u := range reported {
 		for offset := u.First; offset <= u.Last; offset++ {
@@ -337,31 +337,31 @@ func (c *testUpstream) expectReported(log *sinktest.Log, reported []status.InDou
 		}
 	}
 	seen := map[string]bool{}
-	got := slices.DeleteFunc(c.read(log.ID.Stream, log.ID.Partition), func(v string) bool {
+	got := slices.DeleteFunc(tu.read(log.ID.Stream, log.ID.Partition), func(v string) bool {
 		excused := seen[v] && mayRepeat[v]
 		seen[v] = true
 		return excused || strings.HasPrefix(v, othersValue)
 	})
 	if want := log.Values(except...); !slices.Equal(got, want) {
-		c.t.Errorf("%s: the reports are %+v; records besides reported duplicates (-want +got):\n%s", log.ID, reported, gocmp.Diff(want, got))
+		tu.t.Errorf("%s: the reports are %+v; records besides reported duplicates (-want +got):\n%s", log.ID, reported, gocmp.Diff(want, got))
 	}
 }
 
 // expectEach checks an upstream partition that is shared by several logs: each record must appear exactly
 // once, in order per log.
-func (c *testUpstream) expectEach(partition int32, logs ...*sinktest.Log) {
-	c.t.Helper()
-	rest := c.read(logs[0].ID.Stream, partition)
+func (tu *testUpstream) expectEach(partition int32, logs ...*sinktest.Log) {
+	tu.t.Helper()
+	rest := tu.read(logs[0].ID.Stream, partition)
 	for _, l := range logs {
 		isOwn := func(v string) bool { return strings.HasPrefix(v, l.ID.String()+"@") }
 		own := slices.DeleteFunc(slices.Clone(rest), func(v string) bool { return !isOwn(v) })
 		if !slices.Equal(own, l.Values()) {
-			c.t.Errorf("%s has %d records upstream, want %d in order", l.ID, len(own), l.HighWatermark())
+			tu.t.Errorf("%s has %d records upstream, want %d in order", l.ID, len(own), l.HighWatermark())
 		}
 		rest = slices.DeleteFunc(rest, isOwn)
 	}
 	if len(rest) > 0 {
-		c.t.Errorf("%d upstream records belong to no log", len(rest))
+		tu.t.Errorf("%d upstream records belong to no log", len(rest))
 	}
 }
 
@@ -396,44 +396,44 @@ const (
 var unmerged = setup{batchBytes: sinktest.Unmerged}
 
 // gateway starts a gateway.
-func (c *testUpstream) gateway(s setup, logs ...*sinktest.Log) *gateway {
-	c.t.Helper()
-	s.sink.Client.Brokers, s.sink.Client.ClientID = c.seeds, "cistern-test"
+func (tu *testUpstream) gateway(s setup, logs ...*sinktest.Log) *gateway {
+	tu.t.Helper()
+	s.sink.Client.Brokers, s.sink.Client.ClientID = tu.seeds, "cistern-test"
 	s.sink.Client.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
-		nc, err := c.dial(ctx, network, address)
+		nc, err := tu.dial(ctx, network, address)
 		if err == nil && s.wrap != nil {
 			nc = sinktest.Buffered(s.wrap(nc), 0)
 		}
 		return nc, err
 	}
-	if c.realTime {
+	if tu.realTime {
 		s.sink.Client.DialTimeout, s.sink.Client.RequestTimeout = await.Limit, await.Limit
 	}
-	s.sink.Mode, s.sink.Site, s.sink.Logger = cmp.Or(s.sink.Mode, c.mode), "plant", cmp.Or(s.sink.Logger, sinktest.Logger())
+	s.sink.Mode, s.sink.Site, s.sink.Logger = cmp.Or(s.sink.Mode, tu.mode), "plant", cmp.Or(s.sink.Logger, sinktest.Logger())
 	s.drain.Logger, s.drain.Now = s.sink.Logger, s.sink.Now
 	if s.batchBytes == 0 && s.sink.Mode == ModeAtLeastOnce {
 		s.batchBytes = 2 * smallBatches // the IDs double the size of the records
 	}
 	sink, err := New(s.sink)
-	await.NoError(c.t, err)
+	await.NoError(tu.t, err)
 	var wrapped drain.Sink = sink
-	if c.dropsIDs {
+	if tu.dropsIDs {
 		wrapped = withoutIDs{sink}
 	}
-	return &gateway{sinktest.Start(c.t, wrapped, sinktest.Setup{State: s.state, DLQ: s.dlq, Config: s.drain, Standalone: s.alone,
-		PreferredBytes: cmp.Or(s.batchBytes, smallBatches)}, logs...), c.t, sink}
+	return &gateway{sinktest.Start(tu.t, wrapped, sinktest.Setup{State: s.state, DLQ: s.dlq, Config: s.drain, Standalone: s.alone,
+		PreferredBytes: cmp.Or(s.batchBytes, smallBatches)}, logs...), tu.t, sink}
 }
 
 // drain drains logs with a new gateway, and stops it.
-func (c *testUpstream) drain(s setup, logs ...*sinktest.Log) *gateway {
-	c.t.Helper()
-	return c.gateway(s, logs...).finish(logs...)
+func (tu *testUpstream) drain(s setup, logs ...*sinktest.Log) *gateway {
+	tu.t.Helper()
+	return tu.gateway(s, logs...).finish(logs...)
 }
 
 // drainAndCrash drains a log with a new gateway and returns the gateway's state without its unsynced writes.
-func (c *testUpstream) drainAndCrash(s setup, log *sinktest.Log) *sinktest.State {
-	c.t.Helper()
-	g := c.gateway(s, log)
+func (tu *testUpstream) drainAndCrash(s setup, log *sinktest.Log) *sinktest.State {
+	tu.t.Helper()
+	g := tu.gateway(s, log)
 	defer g.Stop()
 	g.AwaitDrained(nil, log)
 	return g.State.Survive(false)

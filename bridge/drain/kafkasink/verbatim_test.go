@@ -72,9 +72,9 @@ func TestRecordsAreSentUnchanged(t *testing.T) {
 }
 
 // fetch returns at least size bytes of encoded batches from partition 0.
-func (c *testUpstream) fetch(t *testing.T, topic string, size int) []byte {
+func (tu *testUpstream) fetch(t *testing.T, topic string, size int) []byte {
 	t.Helper()
-	k := kafka.New(kafka.Config{Brokers: c.seeds, Dial: c.dial})
+	k := kafka.New(kafka.Config{Brokers: tu.seeds, Dial: tu.dial})
 	defer k.Close()
 	ctx := await.Context(t)
 	cluster, err := k.Metadata(ctx, topic)

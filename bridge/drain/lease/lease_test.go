@@ -24,27 +24,27 @@ type fakeUpstream struct {
 	violations []string
 }
 
-func (c *fakeUpstream) chance(n int) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.rng.IntN(n) == 0
+func (u *fakeUpstream) chance(n int) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.rng.IntN(n) == 0
 }
 
-func (c *fakeUpstream) upTo(d time.Duration) time.Duration {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return time.Duration(c.rng.Int64N(int64(d)))
+func (u *fakeUpstream) upTo(d time.Duration) time.Duration {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return time.Duration(u.rng.Int64N(int64(d)))
 }
 
 // delay returns the delay for a request or response: usually milliseconds, occasionally up to longest.
-func (c *fakeUpstream) delay(longest time.Duration) time.Duration {
+func (u *fakeUpstream) delay(longest time.Duration) time.Duration {
 	switch {
-	case c.chance(40):
-		return c.upTo(longest)
-	case c.chance(10):
-		return c.upTo(4 * time.Second)
+	case u.chance(40):
+		return u.upTo(longest)
+	case u.chance(10):
+		return u.upTo(4 * time.Second)
 	}
-	return c.upTo(100 * time.Millisecond)
+	return u.upTo(100 * time.Millisecond)
 }
 
 // connection is a Register over an unreliable network.
@@ -114,38 +114,38 @@ func (c *connection) Write(ctx context.Context, e Entry) error {
 
 // gateway repeatedly acquires the lease, sends requests, and releases it. From time to time the process
 // crashes or restarts.
-func (c *fakeUpstream) gateway(ctx context.Context, counts *counts) {
+func (u *fakeUpstream) gateway(ctx context.Context, counts *counts) {
 	previous := ""
 	for ctx.Err() == nil {
 		process, crash := context.WithCancel(ctx)
-		w := &connection{c: c}
+		w := &connection{c: u}
 		var background sync.WaitGroup
 		start := func(run func(context.Context)) error { background.Go(func() { run(process) }); return nil }
 		leases := NewLeases()
-		for process.Err() == nil && !c.chance(6) {
+		for process.Err() == nil && !u.chance(6) {
 			l, err := leases.Acquire(process, "flow", previous, w, start, func() {})
 			if err != nil {
-				time.Sleep(c.upTo(time.Second))
+				time.Sleep(u.upTo(time.Second))
 				continue
 			}
-			c.mu.Lock()
-			c.leases++
-			number := c.leases
-			c.mu.Unlock()
+			u.mu.Lock()
+			u.leases++
+			number := u.leases
+			u.mu.Unlock()
 			previous = l.Holder()
 			counts.acquired++
-			c.send(l, number, counts)
+			u.send(l, number, counts)
 			l.Leave()
-			time.Sleep(c.upTo(6 * time.Second))
+			time.Sleep(u.upTo(6 * time.Second))
 		}
-		if c.chance(2) {
+		if u.chance(2) {
 			w.mu.Lock()
 			w.crashed = true
 			w.mu.Unlock()
 		}
 		crash()
 		background.Wait()
-		time.Sleep(c.upTo(time.Minute))
+		time.Sleep(u.upTo(time.Minute))
 	}
 }
 
@@ -153,24 +153,24 @@ func (c *fakeUpstream) gateway(ctx context.Context, counts *counts) {
 type counts struct{ acquired, sent int }
 
 // send sends some requests while the lease is valid.
-func (c *fakeUpstream) send(l *Lease, number int, counts *counts) {
-	for range 1 + c.upTo(40) {
-		time.Sleep(c.delay(time.Minute)) // the process was suspended, or has no records
+func (u *fakeUpstream) send(l *Lease, number int, counts *counts) {
+	for range 1 + u.upTo(40) {
+		time.Sleep(u.delay(time.Minute)) // the process was suspended, or has no records
 		if !l.IsValid() {
 			return
 		}
 		l.Sent()
 		counts.sent++
 		arrived := make(chan struct{})
-		time.AfterFunc(min(c.delay(ArriveTime), ArriveTime-time.Millisecond), func() {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			if number != c.leases {
-				c.violations = append(c.violations, fmt.Sprintf("a request of lease %d arrived during lease %d", number, c.leases))
+		time.AfterFunc(min(u.delay(ArriveTime), ArriveTime-time.Millisecond), func() {
+			u.mu.Lock()
+			defer u.mu.Unlock()
+			if number != u.leases {
+				u.violations = append(u.violations, fmt.Sprintf("a request of lease %d arrived during lease %d", number, u.leases))
 			}
 			close(arrived)
 		})
-		if c.chance(20) {
+		if u.chance(20) {
 			l.ResponseLost()
 			continue
 		}

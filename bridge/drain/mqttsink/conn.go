@@ -109,8 +109,8 @@ type inflightMsg struct {
 }
 
 // describe wraps err with the record's offset and topic.
-func (f *inflightMsg) describe(err error) error {
-	return fmt.Errorf("the record at offset %d for topic %.200q: %w", f.offset, f.topic, err)
+func (m *inflightMsg) describe(err error) error {
+	return fmt.Errorf("the record at offset %d for topic %.200q: %w", m.offset, m.topic, err)
 }
 
 func newConn(s *Sink, c *client.Conn) *conn {

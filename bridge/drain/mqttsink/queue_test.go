@@ -26,28 +26,28 @@ type fakeUpstream struct {
 	got []int64
 }
 
-func (c *fakeUpstream) Run(ctx context.Context) error {
+func (u *fakeUpstream) Run(ctx context.Context) error {
 	<-ctx.Done()
-	c.queues.Wait()
+	u.queues.Wait()
 	return nil
 }
 
-func (c *fakeUpstream) Uplink() status.Uplink { return status.Uplink{State: status.UplinkUp} }
+func (u *fakeUpstream) Uplink() status.Uplink { return status.Uplink{State: status.UplinkUp} }
 
-func (c *fakeUpstream) Open(_ context.Context, p metadata.PartitionID, cursor *drain.Cursor, _ drain.OpenOptions) (drain.Sender, error) {
+func (u *fakeUpstream) Open(_ context.Context, p metadata.PartitionID, cursor *drain.Cursor, _ drain.OpenOptions) (drain.Sender, error) {
 	if cursor.Producer < 0 {
 		cursor.BeginAssigned(time.Now(), drain.Target{Topic: p.Stream}, 0, 0, 0)
 	}
-	return c.startQueue(p, c.publish), nil
+	return u.startQueue(p, u.publish), nil
 }
 
-func (c *fakeUpstream) publish(q *queue) error {
+func (u *fakeUpstream) publish(q *queue) error {
 	for r := range q.Records(context.Background()) {
 		if r == nil {
 			continue
 		}
-		if c.reject != nil {
-			err := c.reject(r.Offset)
+		if u.reject != nil {
+			err := u.reject(r.Offset)
 			if rejection, ok := err.(*drain.Error); ok {
 				q.Rejected(r.Offset, rejection)
 			}
@@ -55,9 +55,9 @@ func (c *fakeUpstream) publish(q *queue) error {
 				return err
 			}
 		}
-		c.mu.Lock()
-		c.got = append(c.got, r.Offset)
-		c.mu.Unlock()
+		u.mu.Lock()
+		u.got = append(u.got, r.Offset)
+		u.mu.Unlock()
 		q.Arrived(r.Offset + 1)
 	}
 	return nil

@@ -78,8 +78,8 @@ func (s *suspects) find(p metadata.PartitionID, offset int64) *suspect {
 }
 
 // contains reports whether the record at offset in partition p is in the suspect's range.
-func (u *suspect) contains(p metadata.PartitionID, offset int64) bool {
-	return u.partition == p && u.first <= offset && offset <= u.last
+func (s *suspect) contains(p metadata.PartitionID, offset int64) bool {
+	return s.partition == p && s.first <= offset && offset <= s.last
 }
 
 // mode returns how to send a record. cause is the last failure if the record is held.

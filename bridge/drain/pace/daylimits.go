@@ -45,74 +45,74 @@ type dayLimits struct {
 	wall       time.Time // wall-clock time of the last update
 }
 
-func (h *dayLimits) load(c *Config) {
+func (l *dayLimits) load(c *Config) {
 	if c.Load != nil {
-		h.state = c.Load()
+		l.state = c.Load()
 	}
-	h.saved = h.state
-	h.durableUsed = h.state.Used
-	h.durableUnset = h.state.ClockUnset
-	h.inSchedule = true
+	l.saved = l.state
+	l.durableUsed = l.state.Used
+	l.durableUnset = l.state.ClockUnset
+	l.inSchedule = true
 }
 
 // update applies the current wall-clock time. While the clock is unset, the schedule is always open and a day
 // is 24 hours of uptime.
-func (h *dayLimits) update(c *Config, wall, now time.Time) {
-	h.wall = wall
-	h.clockSet = wall.Year() >= firstYear
-	if !h.clockSet {
-		h.inSchedule = true
-		h.changesAt = time.Time{}
-		if h.unsetSince.IsZero() {
-			h.unsetSince = now
-			h.unsetBefore = h.state.ClockUnset
+func (l *dayLimits) update(c *Config, wall, now time.Time) {
+	l.wall = wall
+	l.clockSet = wall.Year() >= firstYear
+	if !l.clockSet {
+		l.inSchedule = true
+		l.changesAt = time.Time{}
+		if l.unsetSince.IsZero() {
+			l.unsetSince = now
+			l.unsetBefore = l.state.ClockUnset
 		}
-		h.state.ClockUnset = h.unsetBefore + now.Sub(h.unsetSince)
-		if h.state.ClockUnset >= 24*time.Hour {
-			h.unsetSince = now
-			h.unsetBefore = 0
-			h.state.ClockUnset = 0
-			h.unsetBytes = 0
-			h.state.Used = 0
-			h.durableUsed = 0
+		l.state.ClockUnset = l.unsetBefore + now.Sub(l.unsetSince)
+		if l.state.ClockUnset >= 24*time.Hour {
+			l.unsetSince = now
+			l.unsetBefore = 0
+			l.state.ClockUnset = 0
+			l.unsetBytes = 0
+			l.state.Used = 0
+			l.durableUsed = 0
 		}
 		return
 	}
-	h.inSchedule, h.changesAt = schedule(c.Schedule).at(wall)
-	switch day := wall.Format(time.DateOnly); h.state.Day {
+	l.inSchedule, l.changesAt = schedule(c.Schedule).at(wall)
+	switch day := wall.Format(time.DateOnly); l.state.Day {
 	case day:
 	case "":
-		h.state.Day = day
+		l.state.Day = day
 	default:
 		// Bytes sent just before the clock was set most likely belong to the new day.
-		h.state.Day = day
-		h.state.Used = h.unsetBytes
-		h.durableUsed = 0
+		l.state.Day = day
+		l.state.Used = l.unsetBytes
+		l.durableUsed = 0
 	}
-	h.unsetSince = time.Time{}
-	h.unsetBytes = 0
-	h.state.ClockUnset = 0
+	l.unsetSince = time.Time{}
+	l.unsetBytes = 0
+	l.state.ClockUnset = 0
 }
 
 // open reports whether the schedule and the daily budget allow sending.
-func (h *dayLimits) open(c *Config) bool { return h.inSchedule && !h.budgetExhausted(c) }
+func (l *dayLimits) open(c *Config) bool { return l.inSchedule && !l.budgetExhausted(c) }
 
 // budgetExhausted reports whether the daily budget is exhausted.
-func (h *dayLimits) budgetExhausted(c *Config) bool {
-	return c.DailyBytes > 0 && h.state.Used >= c.DailyBytes
+func (l *dayLimits) budgetExhausted(c *Config) bool {
+	return c.DailyBytes > 0 && l.state.Used >= c.DailyBytes
 }
 
 // reopensAt returns the wall-clock time at which the schedule and the daily budget will allow sending again,
 // or the zero time if that is unknown.
-func (h *dayLimits) reopensAt(c *Config) time.Time {
+func (l *dayLimits) reopensAt(c *Config) time.Time {
 	var at time.Time
-	if !h.inSchedule {
-		at = h.changesAt
+	if !l.inSchedule {
+		at = l.changesAt
 	}
-	if !h.clockSet || !h.budgetExhausted(c) {
+	if !l.clockSet || !l.budgetExhausted(c) {
 		return at
 	}
-	midnight := onDay(h.wall, 1, 0)
+	midnight := onDay(l.wall, 1, 0)
 	if in, next := schedule(c.Schedule).at(midnight); !in {
 		return next
 	}
@@ -120,9 +120,9 @@ func (h *dayLimits) reopensAt(c *Config) time.Time {
 }
 
 // markUp records that the uplink is up.
-func (h *dayLimits) markUp(wall time.Time) {
-	if h.clockSet {
-		h.state.UpAt = wall
+func (l *dayLimits) markUp(wall time.Time) {
+	if l.clockSet {
+		l.state.UpAt = wall
 	}
 }
 
@@ -150,8 +150,8 @@ func (l *Limiter) saveLater() {
 
 // unsetSaveDue reports whether the uptime with an unset clock has changed by unsetSaveInterval since the last
 // durable save.
-func (h *dayLimits) unsetSaveDue(c *Config) bool {
-	return c.DailyBytes > 0 && (h.state.ClockUnset-h.durableUnset).Abs() >= unsetSaveInterval
+func (l *dayLimits) unsetSaveDue(c *Config) bool {
+	return c.DailyBytes > 0 && (l.state.ClockUnset-l.durableUnset).Abs() >= unsetSaveInterval
 }
 
 // save calls Config.Save if the state has changed.

@@ -51,38 +51,38 @@ func (l *Limiter) Reserve(c Class, n int) *Reservation {
 }
 
 // Granted returns a channel that is closed when the bytes may be sent.
-func (p *Reservation) Granted() <-chan struct{} { return p.granted }
+func (r *Reservation) Granted() <-chan struct{} { return r.granted }
 
 // Done reports that the upstream has responded.
-func (p *Reservation) Done() { p.end(true, false) }
+func (r *Reservation) Done() { r.end(true, false) }
 
 // Lost reports that the bytes were sent but no response will arrive.
-func (p *Reservation) Lost() { p.end(false, false) }
+func (r *Reservation) Lost() { r.end(false, false) }
 
 // Cancel withdraws the request, or gives back bytes that were granted but not sent. Only the first call to
 // Done, Lost or Cancel has any effect.
-func (p *Reservation) Cancel() { p.end(false, true) }
+func (r *Reservation) Cancel() { r.end(false, true) }
 
-func (p *Reservation) end(responded, unsent bool) {
-	if p == nil || p.limiter == nil {
+func (r *Reservation) end(responded, unsent bool) {
+	if r == nil || r.limiter == nil {
 		return
 	}
-	l := p.limiter
+	l := r.limiter
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	switch p.state {
+	switch r.state {
 	case pending:
-		p.class.remove(p)
+		r.class.remove(r)
 	case granted:
-		l.removeInflight(p, now, responded)
+		l.removeInflight(r, now, responded)
 		if unsent {
-			l.refund(p)
+			l.refund(r)
 		}
 		l.refill(now)
 		l.chargeWire()
 	}
-	p.state = ended
+	r.state = ended
 	l.serve(now)
 }
 

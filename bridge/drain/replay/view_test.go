@@ -177,8 +177,8 @@ type oneBatch struct {
 	batch []byte
 }
 
-func (l oneBatch) Read(_ int64, buf []byte, _ int) ([]byte, error) {
-	return append(buf, l.batch...), nil
+func (b oneBatch) Read(_ int64, buf []byte, _ int) ([]byte, error) {
+	return append(buf, b.batch...), nil
 }
 
 // Records from before the clock was set are selected by their corrected timestamps. A correction that only

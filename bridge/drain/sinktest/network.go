@@ -156,47 +156,47 @@ func newBuffered(nc net.Conn, delay time.Duration, link *Link) net.Conn {
 }
 
 // Close closes the connection once the bytes written so far have arrived.
-func (c *buffered) Close() error {
-	c.once.Do(func() {
-		close(c.done)
-		c.out <- chunk{at: time.Now().Add(c.delay), err: net.ErrClosed}
+func (bf *buffered) Close() error {
+	bf.once.Do(func() {
+		close(bf.done)
+		bf.out <- chunk{at: time.Now().Add(bf.delay), err: net.ErrClosed}
 	})
 	return nil
 }
 
-func (c *buffered) SetDeadline(t time.Time) error    { return c.SetReadDeadline(t) }
-func (c *buffered) SetWriteDeadline(time.Time) error { return nil }
+func (bf *buffered) SetDeadline(t time.Time) error    { return bf.SetReadDeadline(t) }
+func (bf *buffered) SetWriteDeadline(time.Time) error { return nil }
 
-func (c *buffered) Write(b []byte) (int, error) {
+func (bf *buffered) Write(b []byte) (int, error) {
 	select {
-	case <-c.done:
+	case <-bf.done:
 		return 0, net.ErrClosed
 	default:
-		c.out <- chunk{b: bytes.Clone(b), at: c.link.transmit(len(b)).Add(c.delay)}
+		bf.out <- chunk{b: bytes.Clone(b), at: bf.link.transmit(len(b)).Add(bf.delay)}
 		return len(b), nil
 	}
 }
 
-func (c *buffered) send() {
-	defer c.Conn.Close()
-	for p := range c.out {
+func (bf *buffered) send() {
+	defer bf.Conn.Close()
+	for p := range bf.out {
 		time.Sleep(time.Until(p.at))
 		if p.err != nil {
 			return
 		}
-		if _, err := c.Conn.Write(p.b); err != nil {
+		if _, err := bf.Conn.Write(p.b); err != nil {
 			return
 		}
 	}
 }
 
-func (c *buffered) receive() {
+func (bf *buffered) receive() {
 	buf := make([]byte, 32<<10)
 	for {
-		n, err := c.Conn.Read(buf)
+		n, err := bf.Conn.Read(buf)
 		select {
-		case c.in <- chunk{bytes.Clone(buf[:n]), time.Now().Add(c.delay), err}:
-		case <-c.done:
+		case bf.in <- chunk{bytes.Clone(buf[:n]), time.Now().Add(bf.delay), err}:
+		case <-bf.done:
 			return
 		}
 		if err != nil {
@@ -205,20 +205,20 @@ func (c *buffered) receive() {
 	}
 }
 
-func (c *buffered) Read(b []byte) (int, error) {
-	for len(c.rest) == 0 {
+func (bf *buffered) Read(b []byte) (int, error) {
+	for len(bf.rest) == 0 {
 		select {
-		case p := <-c.in:
+		case p := <-bf.in:
 			time.Sleep(time.Until(p.at))
 			if p.err != nil && len(p.b) == 0 {
 				return 0, p.err
 			}
-			c.rest = p.b
-		case <-c.done:
+			bf.rest = p.b
+		case <-bf.done:
 			return 0, net.ErrClosed
 		}
 	}
-	n := copy(b, c.rest)
-	c.rest = c.rest[n:]
+	n := copy(b, bf.rest)
+	bf.rest = bf.rest[n:]
 	return n, nil
 }

@@ -71,27 +71,27 @@ type DLQ struct {
 }
 
 // Add implements drain.DLQ.
-func (q *DLQ) Add(p drain.DeadLetter) error {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.batches == nil {
-		q.batches = map[string]drain.DeadLetter{}
+func (d *DLQ) Add(p drain.DeadLetter) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.batches == nil {
+		d.batches = map[string]drain.DeadLetter{}
 	}
 	p.Batch = slices.Clone(p.Batch)
-	q.batches[fmt.Sprintf("%s@%d-%d %s", p.Partition, p.FirstOffset, p.LastOffset, p.Reason)] = p
+	d.batches[fmt.Sprintf("%s@%d-%d %s", p.Partition, p.FirstOffset, p.LastOffset, p.Reason)] = p
 	return nil
 }
 
 // Names returns the partition, offsets and reason of each dead-lettered batch, such as "s/0@10-19 REASON".
-func (q *DLQ) Names() []string {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return slices.Sorted(maps.Keys(q.batches))
+func (d *DLQ) Names() []string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return slices.Sorted(maps.Keys(d.batches))
 }
 
 // Get returns the batch with the given name; see Names.
-func (q *DLQ) Get(name string) drain.DeadLetter {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return q.batches[name]
+func (d *DLQ) Get(name string) drain.DeadLetter {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.batches[name]
 }

@@ -213,18 +213,18 @@ func (s *Server) setUser(c *client, user string, fromCert bool) {
 
 // accept commits the credentials that the client has presented so far. It returns an error if they are no
 // longer valid.
-func (l *authState) accept(accounts auth.Accounts) error {
-	l.mu.Lock()
-	l.accepted = l.presented
-	l.mu.Unlock()
-	return l.checkValid(accounts)
+func (s *authState) accept(accounts auth.Accounts) error {
+	s.mu.Lock()
+	s.accepted = s.presented
+	s.mu.Unlock()
+	return s.checkValid(accounts)
 }
 
 // checkValid returns an error if the user, the password or the certificate is no longer valid.
-func (l *authState) checkValid(accounts auth.Accounts) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.accepted.Check(accounts)
+func (s *authState) checkValid(accounts auth.Accounts) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.accepted.Check(accounts)
 }
 
 // watchCredentials closes connections whose credentials are no longer valid. It runs until ctx is canceled.

@@ -125,9 +125,9 @@ type partitionResult struct {
 type span struct{ from, to int }
 
 // hasChanged reports whether the partition must be included in an incremental response.
-func (f *partitionResult) hasChanged() bool {
-	boundsMoved := f.start != f.sentStart || f.highWatermark != f.sentHighWatermark
-	return f.bytes > 0 || f.code != 0 || boundsMoved
+func (r *partitionResult) hasChanged() bool {
+	boundsMoved := r.start != r.sentStart || r.highWatermark != r.sentHighWatermark
+	return r.bytes > 0 || r.code != 0 || boundsMoved
 }
 
 // maxConcurrentOpens is the number of logs that one request opens concurrently. Opening a log on another gateway can
@@ -316,9 +316,9 @@ func (f *fetch) convert(p *partitionResult, from, space int) bool {
 	return true
 }
 
-func (f *partitionResult) fail(err *kerr.Error) {
-	f.code = err.Code
-	f.log = nil
+func (r *partitionResult) fail(err *kerr.Error) {
+	r.code = err.Code
+	r.log = nil
 }
 
 // fixTimestamps fixes the timestamps of records that were stored before the clock was set, just as the drain does.

@@ -61,7 +61,7 @@ const (
 
 type topicPermissions string
 
-func (r topicPermissions) MayPublish(topic string) bool { return strings.HasPrefix(topic, string(r)) }
+func (p topicPermissions) MayPublish(topic string) bool { return strings.HasPrefix(topic, string(p)) }
 
 // A batch that the upstream would reject, that consumers can't decode or that the client may not write is
 // rejected with the same error as in Kafka.

@@ -258,8 +258,8 @@ func TestCommitsShareFlushes(t *testing.T) {
 // ackWaiter receives the result of appending a record.
 type ackWaiter chan error
 
-func (c ackWaiter) Complete(_ uint64, _ int64, err error) bool { c <- err; return false }
-func (c ackWaiter) Flush()                                     {}
+func (w ackWaiter) Complete(_ uint64, _ int64, err error) bool { w <- err; return false }
+func (w ackWaiter) Flush()                                     {}
 
 func appendRecord(t *testing.T, records *ingest.Accumulator) {
 	done := make(ackWaiter, 1)

@@ -185,19 +185,19 @@ func newCollector(t testing.TB) *collector {
 }
 
 // batch returns a batch that contains n and is collected when it completes.
-func (as *collector) batch(stream string, partition int32, acks metadata.Acks, n int) *replica.Append {
+func (c *collector) batch(stream string, partition int32, acks metadata.Acks, n int) *replica.Append {
 	return &replica.Append{
 		Partition: metadata.PartitionID{Stream: stream, Partition: partition},
 		Batch:     fmt.Appendf(nil, "%d ", n),
 		Acks:      acks,
 		Done: func(a *replica.Append) {
-			as.mu.Lock()
-			defer as.mu.Unlock()
-			as.count[a]++
-			if as.count[a] > 1 {
-				as.t.Errorf("batch %s of %v completed %d times", a.Batch, a.Partition, as.count[a])
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			c.count[a]++
+			if c.count[a] > 1 {
+				c.t.Errorf("batch %s of %v completed %d times", a.Batch, a.Partition, c.count[a])
 			}
-			as.all <- a
+			c.all <- a
 		},
 	}
 }
@@ -210,9 +210,9 @@ func produceOne(t testing.TB, p *Peers, to metadata.Member, n int) *replica.Appe
 }
 
 // next waits for n batches to complete.
-func (as *collector) next(n int) (got []*replica.Append) {
+func (c *collector) next(n int) (got []*replica.Append) {
 	for range n {
-		got = append(got, <-as.all)
+		got = append(got, <-c.all)
 	}
 	return got
 }

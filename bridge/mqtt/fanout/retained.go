@@ -60,12 +60,12 @@ type selection struct {
 	renewed map[string]bool                // exclude messages on these topics
 }
 
-func (c *selection) has(m *record.Message) bool {
-	included := c.others
-	if next, ok := c.below[m.Partition]; ok {
+func (s *selection) has(m *record.Message) bool {
+	included := s.others
+	if next, ok := s.below[m.Partition]; ok {
 		included = m.Offset < next
 	}
-	return included && !c.renewed[m.Topic]
+	return included && !s.renewed[m.Topic]
 }
 
 // selectRetained selects the retained messages of the partition only, or of all partitions if only is nil. It

@@ -50,8 +50,8 @@ type savedRange struct {
 }
 
 // read calls fn for each file, oldest first. It skips unreadable files and returns their errors.
-func (d *rescueFiles) read(fn func(*rescueFile)) error {
-	entries, err := os.ReadDir(d.dir)
+func (r *rescueFiles) read(fn func(*rescueFile)) error {
+	entries, err := os.ReadDir(r.dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -61,12 +61,12 @@ func (d *rescueFiles) read(fn func(*rescueFile)) error {
 		if parseErr != nil || e.IsDir() { // not ours
 			continue
 		}
-		d.names = append(d.names, e.Name())
-		d.last = max(d.last, number)
+		r.names = append(r.names, e.Name())
+		r.last = max(r.last, number)
 		if digits != e.Name() { // a temporary file that package atomicfile left behind in a power failure
 			continue
 		}
-		f, readErr := readRescueFile(filepath.Join(d.dir, e.Name()))
+		f, readErr := readRescueFile(filepath.Join(r.dir, e.Name()))
 		if err = errors.Join(err, readErr); readErr == nil {
 			fn(f)
 		}
@@ -91,49 +91,49 @@ func readRescueFile(path string) (*rescueFile, error) {
 }
 
 // add durably writes the next file.
-func (d *rescueFiles) add(f *rescueFile) error {
+func (r *rescueFiles) add(f *rescueFile) error {
 	b, err := msgpack.Marshal(f)
 	if err != nil {
 		return err
 	}
 	b = binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b))
-	if len(d.names) == 0 {
-		if err := atomicfile.MkdirAll(d.dir, 0o700); err != nil {
+	if len(r.names) == 0 {
+		if err := atomicfile.MkdirAll(r.dir, 0o700); err != nil {
 			return err
 		}
 	}
 	// The table needs space for the same messages, first in the journal and then in a packed file. This copy
 	// must not use up that space.
 	const copies = 3
-	if free, err := vfs.OS.Free(d.dir); err == nil && free < copies*int64(len(b)) {
-		return fmt.Errorf("the file system of %s has only %s free", d.dir, human.Bytes(free))
+	if free, err := vfs.OS.Free(r.dir); err == nil && free < copies*int64(len(b)) {
+		return fmt.Errorf("the file system of %s has only %s free", r.dir, human.Bytes(free))
 	}
-	d.last++
-	name := fmt.Sprintf("%020d", d.last)
-	d.names = append(d.names, name) // the file may exist even if the write fails
-	d.bytes += len(b) + vfs.PageSize
-	return atomicfile.WriteBytes(filepath.Join(d.dir, name), b)
+	r.last++
+	name := fmt.Sprintf("%020d", r.last)
+	r.names = append(r.names, name) // the file may exist even if the write fails
+	r.bytes += len(b) + vfs.PageSize
+	return atomicfile.WriteBytes(filepath.Join(r.dir, name), b)
 }
 
 // replace writes a file that contains all values, unless there is nothing to save, and then removes the older
 // files.
-func (d *rescueFiles) replace(f *rescueFile) error {
-	older := len(d.names)
-	olderBytes := d.bytes
+func (r *rescueFiles) replace(f *rescueFile) error {
+	older := len(r.names)
+	olderBytes := r.bytes
 	if len(f.Ranges) > 0 {
-		if err := d.add(f); err != nil && len(f.Values) > 0 { // failing to write only ranges must not keep obsolete files on a full disk
+		if err := r.add(f); err != nil && len(f.Values) > 0 { // failing to write only ranges must not keep obsolete files on a full disk
 			return err
 		}
 	}
 	for range older {
-		if err := os.Remove(filepath.Join(d.dir, d.names[0])); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := os.Remove(filepath.Join(r.dir, r.names[0])); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		d.names = d.names[1:]
+		r.names = r.names[1:]
 	}
-	d.bytes -= olderBytes
+	r.bytes -= olderBytes
 	if older == 0 {
 		return nil
 	}
-	return atomicfile.SyncDir(d.dir)
+	return atomicfile.SyncDir(r.dir)
 }

@@ -135,12 +135,12 @@ func (s *site) publish(p int32, topic, payload string, change ...func(*packet.Pu
 // appendResult receives the result of an Append.
 type appendResult chan error
 
-func (c appendResult) Complete(_ uint64, _ int64, err error) bool {
-	c <- err
+func (r appendResult) Complete(_ uint64, _ int64, err error) bool {
+	r <- err
 	return false
 }
 
-func (c appendResult) Flush() {}
+func (r appendResult) Flush() {}
 
 // gateway is one member of the site.
 type gateway struct {

@@ -37,33 +37,33 @@ type keyIndex struct {
 }
 
 // set adds or removes a key.
-func (x *keyIndex) set(key string, exists bool) {
+func (idx *keyIndex) set(key string, exists bool) {
 	id := ClientID(key)
 	if id == key || id == "" { // a plain ID, or the key of a process
 		return
 	}
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	keys := x.byID[id]
+	idx.mu.Lock()
+	defer idx.mu.Unlock()
+	keys := idx.byID[id]
 	switch i, known := slices.BinarySearch(keys, key); {
 	case exists == known:
 	case exists:
-		if x.byID == nil {
-			x.byID = map[string][]string{}
+		if idx.byID == nil {
+			idx.byID = map[string][]string{}
 		}
-		x.byID[id] = slices.Insert(keys, i, key)
+		idx.byID[id] = slices.Insert(keys, i, key)
 	case len(keys) == 1:
-		delete(x.byID, id)
+		delete(idx.byID, id)
 	default:
-		x.byID[id] = slices.Delete(keys, i, i+1)
+		idx.byID[id] = slices.Delete(keys, i, i+1)
 	}
 }
 
 // lookup returns the keys that a client ID may have, starting with the plain ID.
-func (x *keyIndex) lookup(id string) []string {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	return append([]string{id}, x.byID[id]...)
+func (idx *keyIndex) lookup(id string) []string {
+	idx.mu.Lock()
+	defer idx.mu.Unlock()
+	return append([]string{id}, idx.byID[id]...)
 }
 
 // Keys implements Store.

@@ -62,28 +62,28 @@ func startNATSUpstream(t *testing.T) *natsUpstream {
 	return c
 }
 
-func (c *natsUpstream) start() {
+func (u *natsUpstream) start() {
 	var err error
-	c.server, err = rig.Start(nil, filepath.Join(c.dir, nats), "-c", filepath.Join(c.dir, "nats.conf"))
-	rigtest.Must(c.t, err)
+	u.server, err = rig.Start(nil, filepath.Join(u.dir, nats), "-c", filepath.Join(u.dir, "nats.conf"))
+	rigtest.Must(u.t, err)
 }
 
 // setStream creates or updates the stream, limiting it to maxMessages messages. A limit of -1 means
 // unlimited.
-func (c *natsUpstream) setStream(verb string, maxMessages int64) {
+func (u *natsUpstream) setStream(verb string, maxMessages int64) {
 	config := fmt.Sprintf(`{"name":%q,"subjects":["$MQTT.msgs.>"],"retention":"limits","discard":"new","max_msgs":%d}`, natsStream, maxMessages)
-	m, err := c.client.Request("$JS.API.STREAM."+verb+"."+natsStream, []byte(config), await.Limit)
-	rigtest.Must(c.t, err)
+	m, err := u.client.Request("$JS.API.STREAM."+verb+"."+natsStream, []byte(config), await.Limit)
+	rigtest.Must(u.t, err)
 	var response struct{ Error any }
 	if err := json.Unmarshal(m.Data, &response); err != nil || response.Error != nil {
-		c.t.Fatalf("%s of the stream: %s", verb, m.Data)
+		u.t.Fatalf("%s of the stream: %s", verb, m.Data)
 	}
 }
 
 // count returns the number of messages in the stream, retrying until the server responds.
-func (c *natsUpstream) count() (n uint64) {
-	await.True(c.t, func() bool {
-		info, err := c.streams.StreamInfo(natsStream, natsgo.MaxWait(time.Second))
+func (u *natsUpstream) count() (n uint64) {
+	await.True(u.t, func() bool {
+		info, err := u.streams.StreamInfo(natsStream, natsgo.MaxWait(time.Second))
 		if err == nil {
 			n = info.State.LastSeq
 		}
@@ -93,10 +93,10 @@ func (c *natsUpstream) count() (n uint64) {
 }
 
 // each calls visit for each record in the stream, with the gateway's prefix removed from its subject.
-func (c *natsUpstream) each(visit func(subject string, payload []byte)) {
-	for i := range c.count() {
-		m, err := c.streams.GetMsg(natsStream, i+1)
-		rigtest.Must(c.t, err)
+func (u *natsUpstream) each(visit func(subject string, payload []byte)) {
+	for i := range u.count() {
+		m, err := u.streams.GetMsg(natsStream, i+1)
+		rigtest.Must(u.t, err)
 		if subject := strings.TrimPrefix(m.Subject, "$MQTT.msgs.plant-7."); !strings.HasPrefix(subject, "cistern//status.") {
 			visit(subject, m.Data)
 		}

@@ -105,7 +105,7 @@ type logWriter struct {
 	name string
 }
 
-func (p *logWriter) Write(b []byte) (int, error) {
-	p.t.Logf("%s: %s", p.name, b)
+func (w *logWriter) Write(b []byte) (int, error) {
+	w.t.Logf("%s: %s", w.name, b)
 	return len(b), nil
 }

@@ -131,13 +131,13 @@ func connect(l *listener, port int, f *files, in connectParams) (*client, event)
 	return c, event{kind: packet.TypeConnack, result: fmt.Sprint("accepted, session ", ack.SessionPresent)}
 }
 
-func (in connectParams) packet() []byte {
-	p := packet.Connect{Version: in.version, ClientID: []byte(in.id), CleanStart: !in.persistent,
-		HasUserName: in.user != "", UserName: []byte(in.user), HasPassword: in.password != "", Password: []byte(in.password)}
-	if in.persistent && in.version == packet.V5 {
+func (c connectParams) packet() []byte {
+	p := packet.Connect{Version: c.version, ClientID: []byte(c.id), CleanStart: !c.persistent,
+		HasUserName: c.user != "", UserName: []byte(c.user), HasPassword: c.password != "", Password: []byte(c.password)}
+	if c.persistent && c.version == packet.V5 {
 		p.Properties.SetNumber(packet.SessionExpiryInterval, 3600)
 	}
-	if w := in.will; w != nil {
+	if w := c.will; w != nil {
 		p.HasWill, p.Will = true, packet.Will{Topic: []byte(w.topic), Payload: []byte(w.payload), QoS: w.qos, Retain: w.retain}
 	}
 	return p.AppendTo(nil)

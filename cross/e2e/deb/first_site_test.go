@@ -93,7 +93,7 @@ mosquitto_pub -u press-7 -P PASSWORD -q 1 -r -t plant/1/cmd -m stop; mosquitto_p
 }
 
 // inNetwork calls f in the workstation's network namespace.
-func (d *workstation) inNetwork(f func() error) error {
+func (w *workstation) inNetwork(f func() error) error {
 	// The thread must not exit, or the containers it started would lose their systemd-nspawn.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -102,7 +102,7 @@ func (d *workstation) inNetwork(f func() error) error {
 		return err
 	}
 	defer own.Close()
-	other, err := os.Open("/run/netns/" + d.network)
+	other, err := os.Open("/run/netns/" + w.network)
 	if err != nil {
 		return err
 	}

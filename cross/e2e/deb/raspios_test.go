@@ -83,33 +83,33 @@ func newWorkstation(t *testing.T, gateways int, deb string) *workstation {
 	return d
 }
 
-func (d *workstation) command(args ...string) *exec.Cmd {
-	c := exec.CommandContext(within(d.t, maxTool), "nsenter", append([]string{"--net=/run/netns/" + d.network}, args...)...)
-	c.Dir, c.SysProcAttr = filepath.Dir(d.site), rig.ChildAttributes()
+func (w *workstation) command(args ...string) *exec.Cmd {
+	c := exec.CommandContext(within(w.t, maxTool), "nsenter", append([]string{"--net=/run/netns/" + w.network}, args...)...)
+	c.Dir, c.SysProcAttr = filepath.Dir(w.site), rig.ChildAttributes()
 	c.Env = append(os.Environ(), "PATH="+filepath.Dir(programs.Cistern)+":"+os.Getenv("PATH"), "XDG_CONFIG_HOME="+c.Dir,
 		"CISTERN_KEY_FILE=plant-7/site.key", "SYSTEMD_CGROUP_ENABLE_LEGACY_FORCE=1")
 	return c
 }
 
 // try runs a script, and returns its output.
-func (d *workstation) try(script string) (string, error) {
-	out, err := d.command("sh", "-ec", script).CombinedOutput()
+func (w *workstation) try(script string) (string, error) {
+	out, err := w.command("sh", "-ec", script).CombinedOutput()
 	return string(out), err
 }
 
-func (d *workstation) run(script string, want ...string) string {
-	d.t.Helper()
-	out, err := d.try(script)
+func (w *workstation) run(script string, want ...string) string {
+	w.t.Helper()
+	out, err := w.try(script)
 	if err != nil {
-		d.t.Fatalf("%s\n%v\n%s", script, err, out)
+		w.t.Fatalf("%s\n%v\n%s", script, err, out)
 	}
-	checkContains(d.t, script, out, want)
+	checkContains(w.t, script, out, want)
 	return out
 }
 
-func (d *workstation) runFailing(script string, want ...string) {
-	d.t.Helper()
-	d.run("! "+script, want...)
+func (w *workstation) runFailing(script string, want ...string) {
+	w.t.Helper()
+	w.run("! "+script, want...)
 }
 
 // container is a gateway in a container on the workstation's network. It boots in seconds.

@@ -42,12 +42,12 @@ func startUpstream(t *testing.T) *upstream {
 }
 
 // connect lets the gateway reach the upstream.
-func (c *upstream) connect() { c.uplink.Restore(c.Address()) }
+func (u *upstream) connect() { u.uplink.Restore(u.Address()) }
 
 // compare compares the upstream's records with the ledger.
-func (c *upstream) compare(t *testing.T, l *rig.Ledger) rig.Result {
+func (u *upstream) compare(t *testing.T, l *rig.Ledger) rig.Result {
 	t.Helper()
-	v, err := c.Compare(within(t, maxStep), l, stream)
+	v, err := u.Compare(within(t, maxStep), l, stream)
 	must(t, err)
 	t.Logf("acknowledged %d, abandoned %d (%d of them stored), upstream %d in %d topics; lost %d, duplicated %d, out of order %d, invented %d %s",
 		v.Acked, v.Abandoned, v.ArrivedUnacked, v.Arrived, v.Topics, v.Lost, v.Duplicated, v.Reordered, v.Invented, v.Example)

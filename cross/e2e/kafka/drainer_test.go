@@ -123,8 +123,8 @@ type drainer struct {
 // dlq fails the test if a record is dead-lettered.
 type dlq struct{ t *testing.T }
 
-func (q dlq) Add(p drain.DeadLetter) error {
-	q.t.Errorf("dead-lettered: %+v", p)
+func (d dlq) Add(p drain.DeadLetter) error {
+	d.t.Errorf("dead-lettered: %+v", p)
 	return nil
 }
 

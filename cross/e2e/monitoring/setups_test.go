@@ -150,7 +150,7 @@ func (s setup) scrapeAll(t *testing.T, faults bool) storage.Queryable {
 type scrapes map[string]*promql.Series
 
 // add stores a scrape with the labels of its target, and relabels it as the documented configuration does.
-func (db scrapes) add(t *testing.T, at time.Time, text string, target map[string]string) {
+func (s scrapes) add(t *testing.T, at time.Time, text string, target map[string]string) {
 	t.Helper()
 	for line := range strings.Lines(text) {
 		if strings.HasPrefix(line, "#") || strings.HasPrefix(line, "go_") {
@@ -169,11 +169,11 @@ func (db scrapes) add(t *testing.T, at time.Time, text string, target map[string
 			b.Set("instance", gateway)
 		}
 		key := b.Labels().String()
-		if db[key] == nil {
-			db[key] = &promql.Series{Metric: b.Labels()}
+		if s[key] == nil {
+			s[key] = &promql.Series{Metric: b.Labels()}
 		}
-		earlier := slices.DeleteFunc(db[key].Floats, func(p promql.FPoint) bool { return p.T == at.UnixMilli() })
-		db[key].Floats = append(earlier, promql.FPoint{T: at.UnixMilli(), F: value})
+		earlier := slices.DeleteFunc(s[key].Floats, func(p promql.FPoint) bool { return p.T == at.UnixMilli() })
+		s[key].Floats = append(earlier, promql.FPoint{T: at.UnixMilli(), F: value})
 	}
 }
 

@@ -34,7 +34,7 @@ type inventory map[record][]location
 const maxBatchBytes = 4 << 20
 
 // readLogs adds the records in the logs of a stopped gateway, including its orphaned logs.
-func (v inventory) readLogs(disk string, store *segstore.Store) error {
+func (inv inventory) readLogs(disk string, store *segstore.Store) error {
 	var lastEpoch int32
 	for _, log := range store.Logs() {
 		lastEpoch = max(lastEpoch, log.LastEpoch())
@@ -60,7 +60,7 @@ func (v inventory) readLogs(disk string, store *segstore.Store) error {
 					return fmt.Errorf("disk %s, %s: %w", disk, id, err)
 				}
 				if r, ok := parseRecord(stored.Value); ok {
-					v[r] = append(v[r], location{disk, id, h.LeaderEpoch, next, lastEpoch})
+					inv[r] = append(inv[r], location{disk, id, h.LeaderEpoch, next, lastEpoch})
 				}
 				next++
 			}

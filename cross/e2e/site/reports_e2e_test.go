@@ -86,30 +86,30 @@ func serveFleetUI(t *testing.T, upstream string) *fleetUI {
 	return &fleetUI{t, p, url}
 }
 
-func (p *fleetUI) view() (v fleet.View) {
-	p.Helper()
-	resp, err := http.Get(p.url + "/api/v1/fleet")
-	must(p.T, err)
+func (u *fleetUI) view() (v fleet.View) {
+	u.Helper()
+	resp, err := http.Get(u.url + "/api/v1/fleet")
+	must(u.T, err)
 	defer resp.Body.Close()
-	must(p.T, json.NewDecoder(resp.Body).Decode(&v))
+	must(u.T, json.NewDecoder(resp.Body).Decode(&v))
 	return v
 }
 
 // states returns the state of each gateway, by site and name.
-func (p *fleetUI) states() map[string]string {
-	p.Helper()
+func (u *fleetUI) states() map[string]string {
+	u.Helper()
 	states := map[string]string{}
-	for _, g := range p.view().Gateways {
+	for _, g := range u.view().Gateways {
 		states[g.Site+"/"+g.Name] = g.State
 	}
 	return states
 }
 
 // awaitState waits until a gateway has a state, and returns the time that this took.
-func (p *fleetUI) awaitState(gateway, state string) time.Duration {
-	p.Helper()
+func (u *fleetUI) awaitState(gateway, state string) time.Duration {
+	u.Helper()
 	start := time.Now()
-	await.True(p.T, func() bool { return p.states()[gateway] == state }, "%s to be %s", gateway, state)
+	await.True(u.T, func() bool { return u.states()[gateway] == state }, "%s to be %s", gateway, state)
 	return time.Since(start).Round(100 * time.Millisecond)
 }
 

@@ -28,22 +28,22 @@ func TestImages(t *testing.T) {
 
 // shoot takes screenshots of the first screen at desktop and phone sizes, in light and dark mode, if -images
 // is set.
-func (b *tab) shoot(name string) {
+func (tb *tab) shoot(name string) {
 	if *imageDir == "" {
 		return
 	}
 	for _, scheme := range []string{"dark", "light"} {
-		b.shootAt("health/"+name+"-phone-"+scheme, scheme, 390, 844)
-		b.shootAt("health/"+name+"-desktop-"+scheme, scheme, 1280, 800)
+		tb.shootAt("health/"+name+"-phone-"+scheme, scheme, 390, 844)
+		tb.shootAt("health/"+name+"-desktop-"+scheme, scheme, 1280, 800)
 	}
 }
 
-func (b *tab) shootAt(name, scheme string, width, height int64) {
-	b.show(scheme, width, height)
-	eval[int](b, `document.body.style.fontFamily = "Inter, system-ui", scrollTo(0, 0), 0`) // Debian's package fonts-inter
-	b.await(`[...document.querySelectorAll(".plot, .values")].filter(e => e.checkVisibility()).every(e => e.querySelector("canvas")?.clientWidth === e.clientWidth)`)
-	shot := call(b, page.CaptureScreenshot, page.CaptureScreenshotParams{Format: page.CaptureScreenshotFormatWebp, Quality: new(int64(80))})
+func (tb *tab) shootAt(name, scheme string, width, height int64) {
+	tb.show(scheme, width, height)
+	eval[int](tb, `document.body.style.fontFamily = "Inter, system-ui", scrollTo(0, 0), 0`) // Debian's package fonts-inter
+	tb.await(`[...document.querySelectorAll(".plot, .values")].filter(e => e.checkVisibility()).every(e => e.querySelector("canvas")?.clientWidth === e.clientWidth)`)
+	shot := call(tb, page.CaptureScreenshot, page.CaptureScreenshotParams{Format: page.CaptureScreenshotFormatWebp, Quality: new(int64(80))})
 	path := filepath.Join(*imageDir, name+".webp")
-	rigtest.Must(b.t, os.MkdirAll(filepath.Dir(path), 0o755))
-	rigtest.Must(b.t, os.WriteFile(path, shot.Data, 0o644))
+	rigtest.Must(tb.t, os.MkdirAll(filepath.Dir(path), 0o755))
+	rigtest.Must(tb.t, os.WriteFile(path, shot.Data, 0o644))
 }

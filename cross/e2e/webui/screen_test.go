@@ -14,8 +14,8 @@ import (
 // troubled is a plant with three problems that share a code, and a long summary.
 type troubled struct{ *plant }
 
-func (p troubled) View(ctx context.Context, site string) fleet.View {
-	v := p.plant.View(ctx, site)
+func (t troubled) View(ctx context.Context, site string) fleet.View {
+	v := t.plant.View(ctx, site)
 	v.Summary = api.Summary{Severity: api.Failing, Headline: "packaging-hall-gateway-1 and packaging-hall-gateway-2 are down.",
 		Safety: "New messages are rejected. 1,119 messages have only one copy."}
 	v.Problems = []fleet.Problem{v.Problems[0], v.Problems[0], v.Problems[0]}

@@ -81,43 +81,43 @@ func openURL(t *testing.T, url string) *tab {
 	return b
 }
 
-func (b *tab) record(event any) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+func (tb *tab) record(event any) {
+	tb.mu.Lock()
+	defer tb.mu.Unlock()
 	switch e := event.(type) {
 	case *network.EventRequestWillBeSent:
 		if e.Request.Method == "POST" {
-			b.posts++
+			tb.posts++
 		}
 		if strings.HasPrefix(e.Request.URL, "data:") {
 			return // an icon of Chromium's own date picker
 		}
-		if u, err := url.Parse(e.Request.URL); err != nil || !slices.Contains(b.hosts, u.Host) {
-			b.hosts = append(b.hosts, u.Host)
+		if u, err := url.Parse(e.Request.URL); err != nil || !slices.Contains(tb.hosts, u.Host) {
+			tb.hosts = append(tb.hosts, u.Host)
 		}
 	case *log.EventEntryAdded:
-		b.problems = append(b.problems, fmt.Sprint(e.Entry.Level, ": ", e.Entry.Text, " ", e.Entry.URL))
+		tb.problems = append(tb.problems, fmt.Sprint(e.Entry.Level, ": ", e.Entry.Text, " ", e.Entry.URL))
 	case *runtime.EventExceptionThrown:
-		b.problems = append(b.problems, e.ExceptionDetails.Text+" "+e.ExceptionDetails.Exception.Description)
+		tb.problems = append(tb.problems, e.ExceptionDetails.Text+" "+e.ExceptionDetails.Exception.Description)
 	case *runtime.EventConsoleAPICalled:
-		b.problems = append(b.problems, "console."+string(e.Type))
+		tb.problems = append(tb.problems, "console."+string(e.Type))
 	}
 }
 
 // check fails the test if the page logged an error or a warning, or sent a request to another server.
-func (b *tab) check() {
-	b.t.Helper()
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if len(b.problems) > 0 || len(b.hosts) != 1 {
-		b.t.Fatalf("problems %q, requests to %q; want no problem, and one server", b.problems, b.hosts)
+func (tb *tab) check() {
+	tb.t.Helper()
+	tb.mu.Lock()
+	defer tb.mu.Unlock()
+	if len(tb.problems) > 0 || len(tb.hosts) != 1 {
+		tb.t.Fatalf("problems %q, requests to %q; want no problem, and one server", tb.problems, tb.hosts)
 	}
 }
 
-func (b *tab) do(steps ...chromedp.Action[chromedp.Void]) {
-	b.t.Helper()
-	if err := chromedp.Do(b.ctx, steps...); err != nil {
-		b.t.Fatal(err)
+func (tb *tab) do(steps ...chromedp.Action[chromedp.Void]) {
+	tb.t.Helper()
+	if err := chromedp.Do(tb.ctx, steps...); err != nil {
+		tb.t.Fatal(err)
 	}
 }
 
@@ -132,10 +132,10 @@ func call[P, R any](b *tab, command cdp.Command[P, R], parameters P) R {
 }
 
 // show sets the color scheme and the size of the page.
-func (b *tab) show(scheme string, width, height int64) {
-	b.t.Helper()
-	call(b, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}})
-	b.do(chromedp.EmulateViewport(width, height))
+func (tb *tab) show(scheme string, width, height int64) {
+	tb.t.Helper()
+	call(tb, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}})
+	tb.do(chromedp.EmulateViewport(width, height))
 }
 
 // eval returns the value of a JavaScript expression.
@@ -149,17 +149,17 @@ func eval[T any](b *tab, expression string) T {
 }
 
 // await waits until a JavaScript expression is true, and returns the time that it took.
-func (b *tab) await(expression string) time.Duration {
-	b.t.Helper()
+func (tb *tab) await(expression string) time.Duration {
+	tb.t.Helper()
 	began := time.Now()
-	if !await.Until(func() bool { return eval[bool](b, "Boolean("+expression+")") }) {
-		b.t.Fatalf("after %s still waiting for %s; the page shows\n%s", await.Limit, expression, eval[string](b, "document.body.innerText"))
+	if !await.Until(func() bool { return eval[bool](tb, "Boolean("+expression+")") }) {
+		tb.t.Fatalf("after %s still waiting for %s; the page shows\n%s", await.Limit, expression, eval[string](tb, "document.body.innerText"))
 	}
 	return time.Since(began)
 }
 
 // awaitText waits until the first element matching selector contains text.
-func (b *tab) awaitText(selector, text string) time.Duration {
-	b.t.Helper()
-	return b.await(fmt.Sprintf("document.querySelector(%q)?.innerText.includes(%q)", selector, text))
+func (tb *tab) awaitText(selector, text string) time.Duration {
+	tb.t.Helper()
+	return tb.await(fmt.Sprintf("document.querySelector(%q)?.innerText.includes(%q)", selector, text))
 }

@@ -20,26 +20,26 @@ import (
 )
 
 // openTab clicks on a tab, and waits until it is shown.
-func (b *tab) openTab(name string) {
-	b.t.Helper()
-	b.do(chromedp.Click(chromedp.CSS(fmt.Sprintf("#tabs [data-tab=%s]", name))))
-	b.await(fmt.Sprintf("document.body.dataset.tab === %q", name))
+func (tb *tab) openTab(name string) {
+	tb.t.Helper()
+	tb.do(chromedp.Click(chromedp.CSS(fmt.Sprintf("#tabs [data-tab=%s]", name))))
+	tb.await(fmt.Sprintf("document.body.dataset.tab === %q", name))
 }
 
 // openTopic clicks on a topic in the tree, and waits for its newest message.
-func (b *tab) openTopic(topic string) {
-	b.t.Helper()
+func (tb *tab) openTopic(topic string) {
+	tb.t.Helper()
 	row := fmt.Sprintf(`[...document.querySelectorAll(".tree li")].find(li => li.dataset.topic === %q)`, topic)
-	b.await(row)
-	eval[int](b, row+".click(), 0")
-	b.await(fmt.Sprintf(`document.querySelector("#topic h2").textContent === %q && document.querySelector(".messages li")`, topic))
+	tb.await(row)
+	eval[int](tb, row+".click(), 0")
+	tb.await(fmt.Sprintf(`document.querySelector("#topic h2").textContent === %q && document.querySelector(".messages li")`, topic))
 }
 
-func (b *tab) logIn(user, password string) {
-	b.t.Helper()
-	b.await(`document.querySelector("#login").checkVisibility() && !document.querySelector("#login button").disabled`)
-	eval[int](b, `document.querySelector("#login form").reset(), 0`)
-	b.do(chromedp.SendKeys(chromedp.CSS("#login [name=user]"), user), chromedp.SendKeys(chromedp.CSS("#login [name=password]"), password+kb.Enter))
+func (tb *tab) logIn(user, password string) {
+	tb.t.Helper()
+	tb.await(`document.querySelector("#login").checkVisibility() && !document.querySelector("#login button").disabled`)
+	eval[int](tb, `document.querySelector("#login form").reset(), 0`)
+	tb.do(chromedp.SendKeys(chromedp.CSS("#login [name=user]"), user), chromedp.SendKeys(chromedp.CSS("#login [name=password]"), password+kb.Enter))
 }
 
 const topicsACL = `
@@ -167,10 +167,10 @@ func TestWaitingMessages(t *testing.T) {
 }
 
 // awaitReload waits until the page has reloaded itself. An evaluation fails if it happens at that moment.
-func (b *tab) awaitReload() {
-	b.t.Helper()
-	await.True(b.t, func() bool {
-		reloaded, err := chromedp.Run(b.ctx, chromedp.Evaluate[bool](`performance.getEntriesByType("navigation")[0].type === "reload" && document.readyState === "complete"`))
+func (tb *tab) awaitReload() {
+	tb.t.Helper()
+	await.True(tb.t, func() bool {
+		reloaded, err := chromedp.Run(tb.ctx, chromedp.Evaluate[bool](`performance.getEntriesByType("navigation")[0].type === "reload" && document.readyState === "complete"`))
 		return err == nil && reloaded
 	}, "the page to reload")
 }

@@ -171,20 +171,20 @@ func TestReadable(t *testing.T) {
 }
 
 // checkReadable checks the width and the contrast of the page in both color schemes and at several sizes.
-func (b *tab) checkReadable(name string) {
+func (tb *tab) checkReadable(name string) {
 	for _, scheme := range []string{"light", "dark"} {
 		for _, width := range []int64{320, 360, 768, 1280} {
-			b.show(scheme, width, 740)
+			tb.show(scheme, width, 740)
 			var wide []string
 			fits := func() bool { // the plot gets the new width some time after the page
-				wide = eval[[]string](b, tooWide)
-				return len(wide) == 0 && eval[int64](b, "document.documentElement.scrollWidth") <= width
+				wide = eval[[]string](tb, tooWide)
+				return len(wide) == 0 && eval[int64](tb, "document.documentElement.scrollWidth") <= width
 			}
 			if !await.Until(fits) {
-				b.t.Fatalf("%s, %d pixels: too wide are %q", name, width, wide)
+				tb.t.Fatalf("%s, %d pixels: too wide are %q", name, width, wide)
 			}
-			if texts := eval[[]string](b, faint); len(texts) > 0 {
-				b.t.Errorf("%s, %s, %d pixels: too little contrast in %q", name, scheme, width, texts)
+			if texts := eval[[]string](tb, faint); len(texts) > 0 {
+				tb.t.Errorf("%s, %s, %d pixels: too little contrast in %q", name, scheme, width, texts)
 			}
 		}
 	}

@@ -26,9 +26,9 @@ func NewUpstream(binary, dir, advertise string) *Upstream {
 }
 
 // Start starts the upstream and waits until it is listening. It uses a different port each time.
-func (c *Upstream) Start() error {
+func (u *Upstream) Start() error {
 	first := make(chan string, 1)
-	p, err := Start(first, c.binary, "-data", c.dir, "-advertise", c.advertise, "-cluster", c.Cluster, fmt.Sprintf("-partitions=%d", c.Partitions))
+	p, err := Start(first, u.binary, "-data", u.dir, "-advertise", u.advertise, "-cluster", u.Cluster, fmt.Sprintf("-partitions=%d", u.Partitions))
 	if err != nil {
 		return err
 	}
@@ -37,32 +37,32 @@ func (c *Upstream) Start() error {
 		<-p.Exited()
 		return fmt.Errorf("the fake Kafka broker exited: %s", p.Output())
 	}
-	c.process = p
-	c.address = address
+	u.process = p
+	u.address = address
 	return nil
 }
 
 // Kill terminates the upstream with SIGKILL.
-func (c *Upstream) Kill() {
-	if c.process != nil {
-		c.process.Kill()
+func (u *Upstream) Kill() {
+	if u.process != nil {
+		u.process.Kill()
 	}
 }
 
 // Address returns the upstream's direct address, which bypasses the uplink.
-func (c *Upstream) Address() string { return c.address }
+func (u *Upstream) Address() string { return u.address }
 
 // Process returns the running process.
-func (c *Upstream) Process() *Process { return c.process }
+func (u *Upstream) Process() *Process { return u.process }
 
 // Count returns the number of records in the Kafka topic of a stream.
-func (c *Upstream) Count(ctx context.Context, stream string) (int64, error) {
-	return fakekafka.NewReader(c.address).Count(ctx, stream)
+func (u *Upstream) Count(ctx context.Context, stream string) (int64, error) {
+	return fakekafka.NewReader(u.address).Count(ctx, stream)
 }
 
 // Compare compares the records of a stream with the ledger.
-func (c *Upstream) Compare(ctx context.Context, l *Ledger, stream string) (Result, error) {
+func (u *Upstream) Compare(ctx context.Context, l *Ledger, stream string) (Result, error) {
 	return l.Compare(func(visit func(topic string, payload []byte)) error {
-		return fakekafka.NewReader(c.address).Each(ctx, stream, func(r fakekafka.Record) { visit(r.Key, r.Value) })
+		return fakekafka.NewReader(u.address).Each(ctx, stream, func(r fakekafka.Record) { visit(r.Key, r.Value) })
 	})
 }

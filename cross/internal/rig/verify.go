@@ -12,8 +12,8 @@ import (
 
 // Verify runs `cistern verify --json`. It returns an error if the command prints no result, or if its exit status
 // contradicts its outcome.
-func (p Binaries) Verify(ctx context.Context, args ...string) (r verify.Result, err error) {
-	cmd := exec.CommandContext(ctx, p.Cistern, append([]string{"verify", "--json"}, args...)...)
+func (b Binaries) Verify(ctx context.Context, args ...string) (r verify.Result, err error) {
+	cmd := exec.CommandContext(ctx, b.Cistern, append([]string{"verify", "--json"}, args...)...)
 	stderr := &tail{max: maxOutputBytes}
 	cmd.Stderr = stderr
 	out, failure := cmd.Output()

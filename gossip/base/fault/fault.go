@@ -57,14 +57,14 @@ type coded struct {
 	code Code
 }
 
-func (e *coded) Is(target error) bool {
+func (c *coded) Is(target error) bool {
 	if code, ok := target.(Code); ok {
-		return code == e.code
+		return code == c.code
 	}
-	return errors.Is(e.error, target)
+	return errors.Is(c.error, target)
 }
 
-func (e *coded) As(target any) bool { return errors.As(e.code, target) || errors.As(e.error, target) }
+func (c *coded) As(target any) bool { return errors.As(c.code, target) || errors.As(c.error, target) }
 
 // Hinted is an error with advice for the operator, which a command prints on a line of its own. The admin API does
 // not send the hint.
@@ -73,7 +73,7 @@ type Hinted struct {
 	Hint string
 }
 
-func (e *Hinted) Unwrap() error { return e.error }
+func (h *Hinted) Unwrap() error { return h.error }
 
 // WithHint returns err, which must not be nil, as a [*Hinted].
 func WithHint(err error, hint string) error { return &Hinted{err, hint} }

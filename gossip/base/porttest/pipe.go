@@ -20,12 +20,12 @@ func NewPipe() *Pipe {
 }
 
 // Dial connects to the listener. It ignores the address and the protocol.
-func (l *Pipe) Dial(ctx context.Context, _, _ string) (net.Conn, error) {
+func (p *Pipe) Dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	client, server := net.Pipe()
 	select {
-	case l.conns <- server:
+	case p.conns <- server:
 		return client, nil
-	case <-l.closed.Done():
+	case <-p.closed.Done():
 		return nil, net.ErrClosed
 	case <-ctx.Done():
 		return nil, ctx.Err()
@@ -33,17 +33,17 @@ func (l *Pipe) Dial(ctx context.Context, _, _ string) (net.Conn, error) {
 }
 
 // Accept implements net.Listener.
-func (l *Pipe) Accept() (net.Conn, error) {
+func (p *Pipe) Accept() (net.Conn, error) {
 	select {
-	case c := <-l.conns:
+	case c := <-p.conns:
 		return c, nil
-	case <-l.closed.Done():
+	case <-p.closed.Done():
 		return nil, net.ErrClosed
 	}
 }
 
 // Close implements net.Listener.
-func (l *Pipe) Close() error { l.close(); return nil }
+func (p *Pipe) Close() error { p.close(); return nil }
 
 // Addr implements net.Listener.
-func (l *Pipe) Addr() net.Addr { return &net.UnixAddr{} }
+func (p *Pipe) Addr() net.Addr { return &net.UnixAddr{} }

@@ -89,84 +89,84 @@ func NewDisk(max int64, report func(Shortage)) *Disk {
 }
 
 // Reserve returns the number of free bytes below which records may be rejected.
-func (f *Disk) Reserve() int64 {
-	if f == nil {
+func (d *Disk) Reserve() int64 {
+	if d == nil {
 		return 0
 	}
-	return f.max / clientDivisor
+	return d.max / clientDivisor
 }
 
 // Take charges a record or batch to a client. It returns false if the write must be rejected for now.
-func (f *Disk) Take(h Principal, client string, size int) bool {
-	if f == nil {
+func (d *Disk) Take(h Principal, client string, size int) bool {
+	if d == nil {
 		return true
 	}
-	if f.unmeasured.Add(int64(size)) > f.max/measuredDivisor {
-		f.Measure()
+	if d.unmeasured.Add(int64(size)) > d.max/measuredDivisor {
+		d.Measure()
 	}
-	if !f.counting.Load() {
+	if !d.counting.Load() {
 		return true
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if time.Since(f.measuredAt) >= measureInterval {
-		f.Measure()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if time.Since(d.measuredAt) >= measureInterval {
+		d.Measure()
 	}
 	keys := keysFor(h, client)
-	if f.reject(keys) {
+	if d.reject(keys) {
 		return false
 	}
 	isBurst := false // one client's burst throttles that client, not its whole principal
 	for _, k := range keys {
-		a := f.accounts[k]
+		a := d.accounts[k]
 		if a == nil {
 			a = &account{}
-			f.accounts[k] = a
+			d.accounts[k] = a
 		}
 		a.pending += float64(size)
 		if !isBurst {
 			a.recent += float64(size)
-			isBurst = a.recent >= float64(f.max/principalDivisor/2)
+			isBurst = a.recent >= float64(d.max/principalDivisor/2)
 		}
 	}
 	return true
 }
 
 // IsLow reports whether less than a quarter of the space is free. It never blocks.
-func (f *Disk) IsLow() bool { return f != nil && f.isLow.Load() }
+func (d *Disk) IsLow() bool { return d != nil && d.isLow.Load() }
 
 // Rejects reports whether Take would return false for a client. If so, it reports the shortage as Take does,
 // because a client that is waiting for space sends nothing.
-func (f *Disk) Rejects(h Principal, client string) bool {
-	if f == nil || !f.counting.Load() {
+func (d *Disk) Rejects(h Principal, client string) bool {
+	if d == nil || !d.counting.Load() {
 		return false
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.reject(keysFor(h, client))
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.reject(keysFor(h, client))
 }
 
-// reject reports whether any of a client's accounts is over quota, and reports the shortage if so. f.mu must
+// reject reports whether any of a client's accounts is over quota, and reports the shortage if so. d.mu must
 // be held.
-func (f *Disk) reject(keys [3]accountKey) bool {
-	k, rejected := f.overQuota(keys)
+func (d *Disk) reject(keys [3]accountKey) bool {
+	k, rejected := d.overQuota(keys)
 	if rejected {
-		f.rejectedAt = time.Now()
-		f.report(Shortage{"records on a nearly full disk", k.principal, k.name})
+		d.rejectedAt = time.Now()
+		d.report(Shortage{"records on a nearly full disk", k.principal, k.name})
 	}
 	return rejected
 }
 
 // overQuota reports whether any of a client's accounts is over quota, and returns the broadest such account.
-// f.mu must be held.
-func (f *Disk) overQuota(keys [3]accountKey) (k accountKey, rejected bool) {
+// d.mu must be held.
+func (d *Disk) overQuota(keys [3]accountKey) (k accountKey, rejected bool) {
 	for _, k := range slices.Backward(keys[:]) {
-		a := f.accounts[k]
+		a := d.accounts[k]
 		if a == nil {
 			continue
 		}
-		free := float64(f.available) - min(a.recent, float64(f.max/4)) // the cap is for records that compress very well
-		if free < float64(f.max/k.divisor) && a.stored+a.pending > free {
+		free := float64(d.available) - min(a.recent, float64(d.max/4)) // the cap is for records that compress very well
+		if free < float64(d.max/k.divisor) && a.stored+a.pending > free {
 			return k, true
 		}
 	}
@@ -175,55 +175,55 @@ func (f *Disk) overQuota(keys [3]accountKey) (k accountKey, rejected bool) {
 
 // IsFull reports whether records are being rejected and there is no known client whose records would be
 // accepted.
-func (f *Disk) IsFull() bool {
-	if f == nil {
+func (d *Disk) IsFull() bool {
+	if d == nil {
 		return false
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for k := range f.accounts {
-		if _, rejected := f.overQuota(keysFor(k.principal, k.name)); k.divisor == clientDivisor && !rejected {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for k := range d.accounts {
+		if _, rejected := d.overQuota(keysFor(k.principal, k.name)); k.divisor == clientDivisor && !rejected {
 			return false
 		}
 	}
-	return f.available < f.max/clientDivisor && time.Since(f.rejectedAt) < fullPeriod
+	return d.available < d.max/clientDivisor && time.Since(d.rejectedAt) < fullPeriod
 }
 
 // Measure asks Run to measure the free space. Take calls it as needed, but the owner must also call it every
 // few seconds, because free space changes for other reasons too.
-func (f *Disk) Measure() { retry.Wake(f.due) }
+func (d *Disk) Measure() { retry.Wake(d.due) }
 
 // Run measures the free space on demand until ctx is canceled, and then returns nil. The callback returns the
 // number of free bytes, or any larger number if that exceeds atMost. It may be slow.
-func (f *Disk) Run(ctx context.Context, freeSpace func(ctx context.Context, atMost int64) int64) error {
+func (d *Disk) Run(ctx context.Context, freeSpace func(ctx context.Context, atMost int64) int64) error {
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-f.due:
-			f.unmeasured.Store(0)
-			f.update(min(freeSpace(ctx, f.max/countedDivisor), f.max/countedDivisor))
+		case <-d.due:
+			d.unmeasured.Store(0)
+			d.update(min(freeSpace(ctx, d.max/countedDivisor), d.max/countedDivisor))
 		}
 	}
 }
 
 // update charges the accounts for the space used since the last measurement, or credits them for the space
 // freed.
-func (f *Disk) update(available int64) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	counted := f.max / countedDivisor
-	before := f.available
-	since := time.Since(f.measuredAt)
-	f.available = available
-	f.measuredAt = time.Now()
+func (d *Disk) update(available int64) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	counted := d.max / countedDivisor
+	before := d.available
+	since := time.Since(d.measuredAt)
+	d.available = available
+	d.measuredAt = time.Now()
 	if available == counted {
-		clear(f.accounts)
+		clear(d.accounts)
 	}
-	f.counting.Store(available < counted)
-	f.isLow.Store(available < f.max/lowDivisor)
+	d.counting.Store(available < counted)
+	d.isLow.Store(available < d.max/lowDivisor)
 	pending := 1.0
-	for k, a := range f.accounts {
+	for k, a := range d.accounts {
 		if k.divisor == principalDivisor {
 			pending += a.pending
 		}
@@ -231,13 +231,13 @@ func (f *Disk) update(available int64) {
 	used := min(float64(max(0, before-available))/pending, maxPadding)         // space used per pending byte
 	kept := min(1, float64(counted-available)/float64(max(1, counted-before))) // fraction of the stored bytes that remains
 	decay := math.Exp2(-since.Seconds() / halfLife.Seconds())
-	for _, a := range f.accounts {
+	for _, a := range d.accounts {
 		a.stored = a.stored*kept + a.pending*used
 		a.pending *= max(0, 1-used) * decay
 		a.recent *= decay
 	}
-	if len(f.accounts) > maxAccounts {
+	if len(d.accounts) > maxAccounts {
 		small := 6 * (float64(counted-available) + pending) / maxAccounts // at most half of maxAccounts accounts can be larger
-		maps.DeleteFunc(f.accounts, func(_ accountKey, a *account) bool { return a.stored+a.pending < small })
+		maps.DeleteFunc(d.accounts, func(_ accountKey, a *account) bool { return a.stored+a.pending < small })
 	}
 }

@@ -32,17 +32,17 @@ func withDisk(t *testing.T, f func(*testing.T, *fakeDisk)) {
 }
 
 // add adjusts the used bytes and returns the free bytes.
-func (c *fakeDisk) add(bytes int64) int64 {
-	used := min(diskBytes, max(0, <-c.used+bytes))
-	c.used <- used
+func (d *fakeDisk) add(bytes int64) int64 {
+	used := min(diskBytes, max(0, <-d.used+bytes))
+	d.used <- used
 	return diskBytes - used
 }
 
 // write offers a record that occupies stored bytes on disk.
-func (c *fakeDisk) write(user, client string, size int, stored int64) bool {
-	ok := c.Take(Principal{User: user}, client, size)
+func (d *fakeDisk) write(user, client string, size int, stored int64) bool {
+	ok := d.Take(Principal{User: user}, client, size)
 	if ok {
-		time.AfterFunc(commitTime, func() { c.add(stored) })
+		time.AfterFunc(commitTime, func() { d.add(stored) })
 	}
 	return ok
 }

@@ -207,51 +207,51 @@ func (p *Pool) Trim() {
 }
 
 // Touch records that the lease is making progress.
-func (u *Lease) Touch() {
-	u.pool.mu.Lock()
-	defer u.pool.mu.Unlock()
-	u.progress = time.Now()
+func (l *Lease) Touch() {
+	l.pool.mu.Lock()
+	defer l.pool.mu.Unlock()
+	l.progress = time.Now()
 }
 
 // Keep exempts the lease from eviction.
-func (u *Lease) Keep() {
-	u.pool.mu.Lock()
-	defer u.pool.mu.Unlock()
-	u.evict = nil
+func (l *Lease) Keep() {
+	l.pool.mu.Lock()
+	defer l.pool.mu.Unlock()
+	l.evict = nil
 }
 
 // Resize changes the size of a held lease. It does not wait, so the pool may exceed its size.
-func (u *Lease) Resize(size int64) {
-	p := u.pool
+func (l *Lease) Resize(size int64) {
+	p := l.pool
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if _, ok := p.held[u]; ok {
-		p.used += size - u.size
-		p.principals[u.principal].size += size - u.size
-		u.size = size
+	if _, ok := p.held[l]; ok {
+		p.used += size - l.size
+		p.principals[l.principal].size += size - l.size
+		l.size = size
 		p.grantWaiting()
 	}
 }
 
-// Release returns the lease to the pool. It must be called exactly once, and does nothing if u is nil.
-func (u *Lease) Release() {
-	if u == nil {
+// Release returns the lease to the pool. It must be called exactly once, and does nothing if l is nil.
+func (l *Lease) Release() {
+	if l == nil {
 		return
 	}
-	p := u.pool
+	p := l.pool
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	a := p.principals[u.principal]
-	if _, ok := p.held[u]; ok {
-		delete(p.held, u)
-		p.used = p.used - u.size
-		a.size = a.size - u.size
+	a := p.principals[l.principal]
+	if _, ok := p.held[l]; ok {
+		delete(p.held, l)
+		p.used = p.used - l.size
+		a.size = a.size - l.size
 	} else {
-		p.dequeue(a, slices.Index(a.waiting, u))
+		p.dequeue(a, slices.Index(a.waiting, l))
 	}
 	a.leases--
 	if a.leases == 0 {
-		delete(p.principals, u.principal)
+		delete(p.principals, l.principal)
 	}
 	p.grantWaiting()
 }

@@ -34,51 +34,51 @@ func NewSlowDisk(under vfs.FS) *SlowDisk {
 }
 
 // SetFlush changes PerFlush while the file system is in use.
-func (c *SlowDisk) SetFlush(cost time.Duration) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.PerFlush = cost
+func (d *SlowDisk) SetFlush(cost time.Duration) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.PerFlush = cost
 }
 
 // flush schedules a flush and returns the time at which it will finish.
-func (c *SlowDisk) flush() (done time.Time) {
-	c.mu.Lock()
-	cost := c.PerFlush
-	c.mu.Unlock()
-	return c.schedule(cost)
+func (d *SlowDisk) flush() (done time.Time) {
+	d.mu.Lock()
+	cost := d.PerFlush
+	d.mu.Unlock()
+	return d.schedule(cost)
 }
 
 // schedule schedules an operation that takes cost and returns the time at which it will finish.
-func (c *SlowDisk) schedule(cost time.Duration) (done time.Time) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if now := time.Now(); c.busyUntil.Before(now) {
-		c.busyUntil = now
+func (d *SlowDisk) schedule(cost time.Duration) (done time.Time) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if now := time.Now(); d.busyUntil.Before(now) {
+		d.busyUntil = now
 	}
-	c.busyUntil = c.busyUntil.Add(cost)
-	return c.busyUntil
+	d.busyUntil = d.busyUntil.Add(cost)
+	return d.busyUntil
 }
 
 // Create implements vfs.FS.
-func (c *SlowDisk) Create(name string) (vfs.File, error) { return c.wrap(c.FS.Create(name)) }
+func (d *SlowDisk) Create(name string) (vfs.File, error) { return d.wrap(d.FS.Create(name)) }
 
 // Open implements vfs.FS.
-func (c *SlowDisk) Open(name string) (vfs.File, error) { return c.wrap(c.FS.Open(name)) }
+func (d *SlowDisk) Open(name string) (vfs.File, error) { return d.wrap(d.FS.Open(name)) }
 
 // OpenRead implements vfs.FS.
-func (c *SlowDisk) OpenRead(name string) (vfs.File, error) { return c.wrap(c.FS.OpenRead(name)) }
+func (d *SlowDisk) OpenRead(name string) (vfs.File, error) { return d.wrap(d.FS.OpenRead(name)) }
 
-func (c *SlowDisk) wrap(f vfs.File, err error) (vfs.File, error) {
+func (d *SlowDisk) wrap(f vfs.File, err error) (vfs.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &slowFile{File: f, disk: c}, nil
+	return &slowFile{File: f, disk: d}, nil
 }
 
 // SyncDir implements vfs.FS.
-func (c *SlowDisk) SyncDir(dir string) error {
-	done := c.flush()
-	err := c.FS.SyncDir(dir)
+func (d *SlowDisk) SyncDir(dir string) error {
+	done := d.flush()
+	err := d.FS.SyncDir(dir)
 	time.Sleep(time.Until(done))
 	return err
 }

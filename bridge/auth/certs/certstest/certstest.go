@@ -43,10 +43,10 @@ func New(t testing.TB, name string) *CA {
 }
 
 // Intermediate returns a new CA signed by a. It shares a's Pool.
-func (a *CA) Intermediate(name string) *CA {
-	a.t.Helper()
-	file, key := a.Issue(name, makeCA)
-	return &CA{Dir: a.t.TempDir(), File: file, Pool: a.Pool, t: a.t, pair: Load(a.t, file, key)}
+func (ca *CA) Intermediate(name string) *CA {
+	ca.t.Helper()
+	file, key := ca.Issue(name, makeCA)
+	return &CA{Dir: ca.t.TempDir(), File: file, Pool: ca.Pool, t: ca.t, pair: Load(ca.t, file, key)}
 }
 
 func makeCA(c *x509.Certificate) {
@@ -57,8 +57,8 @@ func makeCA(c *x509.Certificate) {
 
 // Issue writes a certificate for localhost and its key, replacing any existing files with that name. The
 // certificate is valid for a year. The change functions can modify it before it is signed.
-func (a *CA) Issue(name string, change ...func(*x509.Certificate)) (certFile, keyFile string) {
-	a.t.Helper()
+func (ca *CA) Issue(name string, change ...func(*x509.Certificate)) (certFile, keyFile string) {
+	ca.t.Helper()
 	serial, serialErr := rand.Int(rand.Reader, big.NewInt(1<<62))
 	c := &x509.Certificate{
 		SerialNumber: serial, Subject: pkix.Name{CommonName: name},
@@ -71,47 +71,47 @@ func (a *CA) Issue(name string, change ...func(*x509.Certificate)) (certFile, ke
 	}
 	key, keyErr := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err := errors.Join(serialErr, keyErr); err != nil {
-		a.t.Fatal(err)
+		ca.t.Fatal(err)
 	}
 	signer := c
 	signerKey := any(key)
-	if a.pair.Leaf != nil {
-		signer = a.pair.Leaf
-		signerKey = a.pair.PrivateKey
+	if ca.pair.Leaf != nil {
+		signer = ca.pair.Leaf
+		signerKey = ca.pair.PrivateKey
 	}
 	cert, certErr := x509.CreateCertificate(rand.Reader, c, signer, &key.PublicKey, signerKey)
 	private, privateErr := x509.MarshalPKCS8PrivateKey(key)
-	certFile = filepath.Join(a.Dir, name+".pem")
-	keyFile = filepath.Join(a.Dir, name+".key")
+	certFile = filepath.Join(ca.Dir, name+".pem")
+	keyFile = filepath.Join(ca.Dir, name+".key")
 	if err := errors.Join(certErr, privateErr,
 		os.WriteFile(certFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), 0o600),
 		os.WriteFile(keyFile, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}), 0o600)); err != nil {
-		a.t.Fatal(err)
+		ca.t.Fatal(err)
 	}
 	return certFile, keyFile
 }
 
 // Revoke writes a revocation list that contains the given certificates and returns its path. The list is
 // already past its next update time.
-func (a *CA) Revoke(all ...tls.Certificate) (crlFile string) {
-	a.t.Helper()
-	return a.RevokeUntil(time.Unix(1, 0), all...)
+func (ca *CA) Revoke(all ...tls.Certificate) (crlFile string) {
+	ca.t.Helper()
+	return ca.RevokeUntil(time.Unix(1, 0), all...)
 }
 
 // RevokeUntil is like [CA.Revoke], but sets the time of the list's next update.
-func (a *CA) RevokeUntil(nextUpdate time.Time, all ...tls.Certificate) (crlFile string) {
-	a.t.Helper()
+func (ca *CA) RevokeUntil(nextUpdate time.Time, all ...tls.Certificate) (crlFile string) {
+	ca.t.Helper()
 	list := &x509.RevocationList{Number: big.NewInt(1), NextUpdate: nextUpdate}
 	for _, c := range all {
 		list.RevokedCertificateEntries = append(list.RevokedCertificateEntries, x509.RevocationListEntry{SerialNumber: c.Leaf.SerialNumber, RevocationTime: time.Now()})
 	}
-	der, err := x509.CreateRevocationList(rand.Reader, list, a.pair.Leaf, a.pair.PrivateKey.(crypto.Signer))
-	crlFile = filepath.Join(a.Dir, "crl.pem")
+	der, err := x509.CreateRevocationList(rand.Reader, list, ca.pair.Leaf, ca.pair.PrivateKey.(crypto.Signer))
+	crlFile = filepath.Join(ca.Dir, "crl.pem")
 	if err == nil {
 		err = atomicfile.WriteBytes(crlFile, pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der}))
 	}
 	if err != nil {
-		a.t.Fatal(err)
+		ca.t.Fatal(err)
 	}
 	return crlFile
 }

@@ -260,16 +260,16 @@ type tailBuffer struct {
 
 const maxOutput = 4 << 10
 
-func (o *tailBuffer) Write(b []byte) (int, error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.last = append(o.last, b...)
-	o.last = o.last[max(0, len(o.last)-maxOutput):]
+func (t *tailBuffer) Write(b []byte) (int, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.last = append(t.last, b...)
+	t.last = t.last[max(0, len(t.last)-maxOutput):]
 	return len(b), nil
 }
 
-func (o *tailBuffer) String() string {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return string(o.last)
+func (t *tailBuffer) String() string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return string(t.last)
 }

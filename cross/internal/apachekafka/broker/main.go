@@ -113,7 +113,7 @@ func wait(ctx context.Context, b *apachekafka.Broker) error {
 // exitStatus is the exit status of a command that failed. The command has already printed its own error.
 type exitStatus int
 
-func (c exitStatus) Error() string { return fmt.Sprintf("exit status %d", int(c)) }
+func (s exitStatus) Error() string { return fmt.Sprintf("exit status %d", int(s)) }
 
 // runCommand runs a command with the broker's address in UPSTREAM.
 func runCommand(ctx context.Context, b *apachekafka.Broker, command []string) error {

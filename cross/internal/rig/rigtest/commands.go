@@ -52,22 +52,22 @@ func Command(id string, headers ...string) *kgo.Record {
 }
 
 // Send produces the commands and waits until the upstream has acknowledged them.
-func (d *Commander) Send(commands ...*kgo.Record) {
-	d.t.Helper()
-	client, err := d.upstream.Client(kgo.AllowAutoTopicCreation())
-	Must(d.t, err)
+func (c *Commander) Send(commands ...*kgo.Record) {
+	c.t.Helper()
+	client, err := c.upstream.Client(kgo.AllowAutoTopicCreation())
+	Must(c.t, err)
 	defer client.Close()
-	Must(d.t, client.ProduceSync(await.Context(d.t), commands...).FirstErr())
+	Must(c.t, client.ProduceSync(await.Context(c.t), commands...).FirstErr())
 }
 
 // Expect waits for a receipt with the given state for the command id.
-func (d *Commander) Expect(id string, want downlink.State) {
-	d.t.Helper()
-	await.True(d.t, func() bool {
+func (c *Commander) Expect(id string, want downlink.State) {
+	c.t.Helper()
+	await.True(c.t, func() bool {
 		var got []downlink.State
-		_ = d.upstream.Each(await.Context(d.t), metadata.ReceiptsStream+"."+rig.CommandSite, func(record fakekafka.Record) { // the topic may not exist yet
+		_ = c.upstream.Each(await.Context(c.t), metadata.ReceiptsStream+"."+rig.CommandSite, func(record fakekafka.Record) { // the topic may not exist yet
 			var r downlink.Receipt
-			Must(d.t, json.Unmarshal(record.Value, &r))
+			Must(c.t, json.Unmarshal(record.Value, &r))
 			if r.ID == id {
 				got = append(got, r.State)
 			}
