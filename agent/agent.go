@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/VictoriaMetrics/metrics"
@@ -89,6 +90,8 @@ type Agent struct {
 	servers      *servers.Servers
 	status       *admin.Server
 	reporter     *health.Reporter
+
+	serving atomic.Bool // all parts are running
 }
 
 // New returns an agent without a board or a site config. Nothing is opened until it runs.
