@@ -20,7 +20,12 @@
 //   - Every segment starts with a snapshot of all state entries and ends with an index of its batches.
 //     Opening the store reads one page of each sealed segment and scans only the last segment.
 //   - The first write or sync error puts the lane into a failed state. Nothing is acknowledged until the tail
-//     of the journal has been read back from the device.
+//     of the journal has been read back from the device. A failed sync is never retried, because Linux may drop
+//     the dirty pages and report success the next time.
+//   - A commit is written only after the previous one is synced, so an intact commit after a damaged one proves
+//     that the disk lost acknowledged records.
+//   - A copy replaces the original only after it has been read back from disk, and a file is deleted only once the
+//     state entry that makes it obsolete is durable. A missing packed file is therefore always data loss.
 //   - If the disk loses records, readers get an error with the affected offsets. Records that another replica
 //     still has are fetched from it and stored in patches, which are also packed files.
 //

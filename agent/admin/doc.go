@@ -17,5 +17,7 @@
 //
 // Over TCP, the web UI and the paths that expose device data (devices, tails, topics and profiles) are served
 // only on a loopback address or with HTTPS and authentication. The same applies to the web UI's only admin
-// request, api.PauseDrain. On top of that, [WebAccess] applies MQTT's authentication and ACLs.
+// request, api.PauseDrain. On top of that, [WebAccess] applies MQTT's authentication and ACLs: the web UI is on by
+// default, so it must give a local process no more than MQTT does. Its default port is not 8080, which it could take from
+// Zigbee2MQTT or Mosquitto at boot.
 package admin

@@ -4,7 +4,8 @@
 // A configuration is built from layers, each overriding the previous ones: the defaults, the local file, its
 // overlay, and the site config (package siteconfig). The gateway and all commands compute the result with the
 // same function, document.read. [Layers] lets a command on another host repeat the computation to show where
-// each value comes from or what a change would do.
+// each value comes from or what a change would do. [Load] reads just the local config, for commands that rewrite it; a
+// gateway never runs with its result.
 //
 // Every option has a default, so a gateway also runs without a file: it accepts MQTT clients on the loopback
 // address, stores its data in ./cistern-data, and has no uplink.

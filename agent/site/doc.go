@@ -8,5 +8,6 @@
 //     (peers.go, links.go), executes admin requests (requests.go), and describes the site (status.go).
 //   - A gateway without a [site] section is standalone (standalone.go).
 //
-// A [Dir] orphans the logs of a previous site. It can also be used while the gateway is stopped.
+// A log belongs to one site, or to one standalone gateway. When that changes, [Dir] orphans the logs, and the new site
+// adopts them as separate streams (see uplink.Orphans). A Dir can also be used while the gateway is stopped.
 package site

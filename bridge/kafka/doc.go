@@ -25,7 +25,8 @@
 // A [Server] reads each connection's requests sequentially. Handlers may respond in any order, but responses
 // are written in request order. The server stops reading from a connection that has too many pending requests
 // or bytes until some of them complete. It validates the sizes and counts in a request before allocating
-// memory for them (see [Route] and scanner), and closes the connection if a request is malformed.
+// memory for them (see [Route] and scanner), and closes the connection if a request is malformed. A byte limit
+// would not be enough, because decoding can expand a request 80-fold. A new request type needs an entry in layout.go.
 //
 // Nothing in this package retries. Calls take a context and return promptly once it is canceled. The only
 // work that can outlive a call is dialing a control connection.

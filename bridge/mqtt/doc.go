@@ -26,7 +26,8 @@
 // A listener can use TLS and WebSocket; see listener.open. A client authenticates with a password or a
 // certificate, and [auth.Access] determines which topics its user may publish to and receive. Client IDs are
 // scoped by user, so no user can end, read or block another user's session; see clientid.go. A connection is
-// closed when its user, password or certificate stops being valid; see [auth.Credentials].
+// closed when its user, password or certificate stops being valid; see [auth.Credentials]. An unverified user
+// name gets none of that user's sessions, client IDs or quota; see owner.go.
 //
 // # Problems
 //

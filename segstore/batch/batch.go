@@ -40,6 +40,9 @@
 //
 // Functions that parse a batch never panic, and they allocate no more than the batch's length or the caller's
 // limit.
+//
+// A batch may get a new CRC only after its stored CRC was verified. Otherwise a bit that flipped on disk would go
+// unnoticed.
 package batch
 
 import "errors"

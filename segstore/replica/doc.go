@@ -34,6 +34,9 @@
 //	                          ▲
 //	                          └ epoch 2 ends here in both: truncate to 7, continue in epoch 4
 //
+// The epoch in each request is the fence, never a lease or a clock. A restarted gateway leads only after the controller
+// knows its new incarnation, and after it has heard from the in-sync replicas, which may have records that it lost.
+//
 // # Organization
 //
 //   - [Partition] implements the protocol as a state machine with no goroutines, clock or I/O, which lets the

@@ -10,6 +10,8 @@
 // Many devices may share one user or one address, so the selection continues within the principal. If claims
 // with a common name prefix make up more than half of its usage, they are evicted first. An application that
 // keeps generating new topics or client IDs usually has such a prefix.
+//
+// A new limit gets a row in TestOneDeviceCannotStarveOthers in package agent, or in a similar test.
 package quota
 
 import (

@@ -6,4 +6,7 @@
 //
 // [Logs.Open] returns the [Log] for a partition. One goroutine per remote gateway polls the high watermarks
 // of all logs that are read from that gateway, and prefetches their next records.
+//
+// A follower's high watermark lags behind the PUBACK. A reader that must see its own writes calls [Log.Refresh] first,
+// as every new subscription does.
 package sitelog
