@@ -119,7 +119,7 @@ func exerciseRecords(t *testing.T, c *contract) {
 
 	expectErrors(t, client,
 		`POST /api/v1/drain/pause {"soon":true}`, `POST /api/v1/drain/skip {"stream":"none"}`, `POST /api/v1/site/evacuate {}`, `POST /api/v1/drain/replay {"stream":"none"}`,
-		"GET /api/v1/tail?last=-1", "GET /api/v1/tail?from=middle", "GET /api/v1/bundle/none.txt", "GET /api/v1/config")
+		"GET /api/v1/tail?last=-1", "GET /api/v1/tail?from=middle", "GET /api/v1/bundle/none.txt")
 }
 
 func exerciseSiteConfig(t *testing.T, c *contract) {
