@@ -391,7 +391,7 @@ func (l *Log) advanceStart(offset, age int64) (dropped int64) {
 		dropped = offset - from - l.store.lostBetween(l.ref, from, offset)
 	}
 	if dropped > 0 {
-		l.dropped = l.dropped + dropped
+		l.dropped += dropped
 		l.droppedAt = l.store.clock.age()
 	}
 	l.start = offset

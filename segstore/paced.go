@@ -58,7 +58,7 @@ func (p *pacer) readAt(f vfs.File, b []byte, off int64, paced bool) error {
 		now := time.Now()
 		p.pauseUntil = now.Add(min(pacedPauseFactor*now.Sub(began), maxPacedWait))
 		b = b[n:]
-		off = off + int64(n)
+		off += int64(n)
 	}
 	return nil
 }

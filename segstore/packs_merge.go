@@ -41,8 +41,8 @@ func (r *repacker) smallPacksBefore(l *Log, first, size int64, space *int64) (ra
 		}
 		ranges = append(l.agedRanges(p), ranges...)
 		first = p.offsets.first
-		size = size + p.Size()
-		*space = *space - p.Size()
+		size += p.Size()
+		*space -= p.Size()
 	}
 	return ranges
 }
@@ -84,7 +84,7 @@ func (r *repacker) overlaps(l *Log) []packView {
 				break
 			}
 			next = max(next, p.offsets.next)
-			size = size + p.Size()
+			size += p.Size()
 		}
 		damaged := packs[0].damaged.Load() && !packs[0].IsPatch
 		if (n > 1 || damaged) && !slices.ContainsFunc(packs[:n], func(p packView) bool { return !due(p) }) {
@@ -118,7 +118,7 @@ func (r *repacker) mergeOverlaps(ctx context.Context) bool {
 		size := int64(0)
 		for _, p := range group {
 			ranges = append(ranges, g.agedRanges(p)...)
-			size = size + p.Size()
+			size += p.Size()
 			all = offsets{min(all.first, p.offsets.first), max(all.next, p.offsets.next)}
 			p.retryAt.Store(int64(r.clock.Mono() + repackDelay))
 		}

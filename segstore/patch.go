@@ -109,9 +109,9 @@ func (s *Store) patchUsage() (files int, records, bytes int64) {
 		g.mu.Lock()
 		for _, p := range g.packs.live {
 			if p.IsPatch {
-				files = files + 1
+				files++
 				records = records + p.next - max(p.First, g.start)
-				bytes = bytes + p.Size()
+				bytes += p.Size()
 			}
 		}
 		g.mu.Unlock()

@@ -318,8 +318,8 @@ func (p *pool) discard(slot uint32, size int64) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.total = p.total - size
-	p.slots = p.slots - 1
+	p.total -= size
+	p.slots--
 }
 
 func (p *pool) usage() (total, spareBytes int64, spare int) {
@@ -559,8 +559,8 @@ func (p *pool) allocate(n, overdraft int64) bool {
 	if p.total+n > p.limit() && (overdraft == 0 || p.total+n > max(p.ceiling, p.limit())+overdraft) {
 		return false
 	}
-	p.total = p.total + n
-	p.packBytes = p.packBytes + n
+	p.total += n
+	p.packBytes += n
 	return true
 }
 
@@ -568,9 +568,9 @@ func (p *pool) allocate(n, overdraft int64) bool {
 func (p *pool) countPacks(files int, bytes int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.packs = p.packs + files
-	p.packBytes = p.packBytes + bytes
-	p.total = p.total + bytes
+	p.packs += files
+	p.packBytes += bytes
+	p.total += bytes
 }
 
 // freePack is like free, but for a packed file; see freedPack.
@@ -579,7 +579,7 @@ func (p *pool) freePack(name fileName, size int64, removed func()) {
 	defer p.mu.Unlock()
 	p.freed++
 	p.freedPacks = append(p.freedPacks, freedPack{name, size, p.freed, removed})
-	p.freedBytes = p.freedBytes + size
+	p.freedBytes += size
 }
 
 // removeFreedPacks removes the freed packs that are now safe to remove, and reports whether there were any. A
@@ -597,9 +597,9 @@ func (p *pool) removeFreedPacks() bool {
 		err := p.fs.Remove(p.pathOf(f.name))
 		p.mu.Lock()
 		if p.freedBytes -= f.size; err == nil || errors.Is(err, fs.ErrNotExist) {
-			p.packs = p.packs - 1
-			p.packBytes = p.packBytes - f.size
-			p.total = p.total - f.size
+			p.packs--
+			p.packBytes -= f.size
+			p.total -= f.size
 			removed = append(removed, f.removed)
 			if !p.noSpace.IsZero() {
 				p.noSpace = time.Now().Add(-noSpaceRetry) // the next slot may fit now

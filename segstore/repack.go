@@ -300,7 +300,7 @@ func (r *repacker) nextPass(ctx context.Context, lane uint8, from uint64, isUrge
 			continue
 		}
 		pass = append(pass, plan)
-		bytes = bytes + more
+		bytes += more
 		for _, part := range plan.parts {
 			logs[part.log] = true
 		}
@@ -333,7 +333,7 @@ func (r *repacker) planSegment(ctx context.Context, seg *segmentInfo, isUrgent b
 		for _, part := range parts {
 			if part.log.needs(part.next, may) {
 				plan.parts = append(plan.parts, part)
-				plan.bytes = plan.bytes + part.packedBytes
+				plan.bytes += part.packedBytes
 			}
 		}
 		return len(plan.parts) > 0 && float64(plan.bytes) <= fraction*float64(seg.size)
@@ -419,7 +419,7 @@ func (l *Log) sampleRatio(r offsets, size int, paced bool) float64 {
 			break
 		}
 		for h := range batchesOf(raw[before:]) {
-			batches = batches + 1
+			batches++
 			at = h.NextOffset()
 		}
 	}
@@ -463,7 +463,7 @@ func (r *repacker) runPass(ctx context.Context, pass []segmentPlan, space int64,
 		for _, part := range plan.parts {
 			if ranges[part.log] == nil {
 				logs = append(logs, part.log)
-				space = space - segment.PageSize
+				space -= segment.PageSize
 			}
 			ranges[part.log] = append(ranges[part.log], agedRange{part.offsets, plan.seg.age})
 			sizes[part.log] += part.packedBytes

@@ -217,8 +217,8 @@ func (l *lane) remaining() int {
 	partitions := len(l.staged) + 1
 	batches := len(l.staged) + 1
 	if l.pos > 0 {
-		partitions = partitions + len(l.activeIndex)
-		batches = batches + l.batches
+		partitions += len(l.activeIndex)
+		batches += l.batches
 	}
 	footer := segment.MaxFooter(partitions, batches)
 	return int(int64(l.header.SizeBytes)-footer-l.pos) - l.enc.Len()

@@ -51,7 +51,7 @@ func (s *Store) Usage() Usage {
 			end := g.EndOffset()
 			gr.ratio = g.sampleRatio(offsets{end - usageSampleRecords, end}, blockBytes(s.cfg.SegmentBytes), false)
 			gr.sampled = appended
-			samples = samples + 1
+			samples++
 		}
 		u.BacklogBytes += packedBytes + int64(gr.ratio*float64(journalBytes))
 		if gr.ratio > 0 && c.Drains() {

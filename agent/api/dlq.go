@@ -67,7 +67,7 @@ func AddRejection(all []Rejection, r Rejection) []Rejection {
 	}
 	rest := all[1]
 	rest.Reason = otherReasons
-	rest.Records = rest.Records + all[0].Records
+	rest.Records += all[0].Records
 	return AddRejection(all[2:], rest)
 }
 

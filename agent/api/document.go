@@ -149,7 +149,7 @@ func (b Backlog) Shown() Backlog {
 	if b.Lingering > 0 && b.Lingering == b.Records {
 		return Backlog{OldestSeconds: -1}
 	}
-	b.Records = b.Records - b.Lingering
+	b.Records -= b.Lingering
 	b.Lingering = 0
 	return b
 }

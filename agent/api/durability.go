@@ -33,14 +33,14 @@ func (b Bound) max(o Bound) Bound {
 
 // Merge adds the counts of another gateway of the same site.
 func (d *Durability) Merge(o Durability) {
-	d.FewCopies = d.FewCopies + o.FewCopies
-	d.OneCopy = d.OneCopy + o.OneCopy
+	d.FewCopies += o.FewCopies
+	d.OneCopy += o.OneCopy
 	d.Lost = max(d.Lost, o.Lost)
 	d.MaybeLost = d.MaybeLost.max(o.MaybeLost)
 	d.Unavailable = d.Unavailable.max(o.Unavailable)
 	d.MaybeUnavailable = d.MaybeUnavailable || o.MaybeUnavailable
 	d.UnderReplicated = max(d.UnderReplicated, o.UnderReplicated)
-	d.Counted = d.Counted + o.Counted
+	d.Counted += o.Counted
 }
 
 // WithoutCounted returns a copy of d in which UnderReplicated includes only the partitions whose records no

@@ -216,7 +216,7 @@ func showSites(b *strings.Builder, sites []fleet.Site, now time.Time) {
 		if s.LastKnown.Gateways > 0 {
 			marked = true
 			devices = human.Count(s.Devices+s.LastKnown.Devices) + lastKnownMark
-			backlog = backlog + lastKnownMark
+			backlog += lastKnownMark
 		}
 		t.row(clip(human.Printable(s.Name), maxSite), devices, backlog, s.Buffer.Text, completeTime(s.UpTo, now), human.Printable(state))
 	}

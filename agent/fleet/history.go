@@ -239,8 +239,8 @@ func (t *timeline) read(now int64, site string, latest []*contribution) []sample
 		x.backlog = backlog
 		if slot >= s.first() && slot <= s.last {
 			p := s.points[slot%size]
-			x.in = x.in + float64(p.in)
-			x.out = x.out + float64(p.out)
+			x.in += float64(p.in)
+			x.out += float64(p.out)
 			x.mark = x.mark | s.marks[slot%size]
 		}
 	}
@@ -263,14 +263,14 @@ func (t *timeline) sinceLatest(first, now int64, latest []*contribution) []sampl
 		case now > c.due:
 			all[i].mark |= missed
 		default:
-			all[i].in = all[i].in + float64(c.in)
-			all[i].out = all[i].out + float64(c.out)
+			all[i].in += float64(c.in)
+			all[i].out += float64(c.out)
 			all[i].mark = all[i].mark | reported
 		}
 	}
 	for i := 1; i < len(all); i++ {
-		all[i].in = all[i].in + all[i-1].in
-		all[i].out = all[i].out + all[i-1].out
+		all[i].in += all[i-1].in
+		all[i].out += all[i-1].out
 		all[i].mark = all[i].mark | all[i-1].mark
 	}
 	return all

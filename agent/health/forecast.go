@@ -172,8 +172,8 @@ func retainedFraction(added, backlog []int64) float64 {
 		if in > 0 && allAdded > 0 { // excludes the oldest step, during which the growth began
 			fraction = min(1, float64(allGrown)/float64(allAdded))
 		}
-		allAdded = allAdded + in
-		allGrown = allGrown + grown
+		allAdded += in
+		allGrown += grown
 	}
 	return fraction
 }

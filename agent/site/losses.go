@@ -30,7 +30,7 @@ func (s *ReplicatedSite) ownLosses() (all []metadata.Loss) {
 	for _, l := range s.store.Losses() {
 		if !l.Dismissed && !l.Suspected {
 			isDamaged = true
-			damaged.Records = damaged.Records + l.Records
+			damaged.Records += l.Records
 		}
 	}
 	for _, log := range s.store.Logs() {

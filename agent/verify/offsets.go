@@ -92,7 +92,7 @@ func (s *offsetSet) add(offset int64, e edge) bool {
 		g.isUncertain = true
 	case offset == g.from && g.records > 1: // the usual case
 		g.from = offset + 1
-		g.records = g.records - 1
+		g.records--
 		g.before = e
 	default:
 		below := g.within(g.from, offset)

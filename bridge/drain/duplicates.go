@@ -75,7 +75,7 @@ func AddPossibleDuplicates(state State, u status.InDoubtRange) error {
 		l.Ranges = slices.Delete(l.Ranges, i, i+1)
 	}
 	if l.Ranges = append(l.Ranges, u); len(l.Ranges) > maxDuplicateRanges {
-		l.Unlisted = l.Unlisted + l.Ranges[0].Records()
+		l.Unlisted += l.Ranges[0].Records()
 		l.Ranges = l.Ranges[1:]
 	}
 	b, err := msgpack.Marshal(l)

@@ -270,7 +270,7 @@ func (c *ServerConn) send(parts net.Buffers) error {
 		for one = one[:0]; len(parts) > 0 && size < maxWriteBytes; {
 			n := min(len(parts[0]), maxWriteBytes-size)
 			one = append(one, parts[0][:n])
-			size = size + n
+			size += n
 			if parts[0] = parts[0][n:]; len(parts[0]) == 0 {
 				parts = parts[1:]
 			}

@@ -253,7 +253,7 @@ func (p *largePacket) appendChunk(dst []byte, c *content, v packet.Version, from
 	for _, part := range parts {
 		skipped := min(from, len(part))
 		part = part[skipped:]
-		from = from - skipped
+		from -= skipped
 		dst = append(dst, part[:min(len(part), chunkBytes-len(dst))]...)
 	}
 	return dst

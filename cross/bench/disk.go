@@ -98,7 +98,7 @@ func bytesPerRecord(dir string, stored int64) (float64, error) {
 			return nil
 		}
 		h, err := packed.ReadHeader(f, info.Size())
-		packedBytes = packedBytes + allocated(info)
+		packedBytes += allocated(info)
 		packedRecords = packedRecords + h.Next - h.First
 		return err
 	})

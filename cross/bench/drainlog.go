@@ -50,8 +50,8 @@ func newRepeatingLog(c DrainParams) (*repeatingLog, error) {
 		}
 		copy(l.mem[used:], b)
 		l.batches = append(l.batches, l.mem[used:used+len(b)])
-		used = used + len(b)
-		total = total + int64(len(b))
+		used += len(b)
+		total += int64(len(b))
 	}
 	rounds := max(1, c.Bytes*int64(len(l.batches))/total)
 	l.repeatEnd = rounds * l.batchRecords

@@ -51,8 +51,8 @@ type work struct {
 }
 
 func (w *work) add(more work) {
-	w.bytes = w.bytes + more.bytes
-	w.elapsed = w.elapsed + more.elapsed
+	w.bytes += more.bytes
+	w.elapsed += more.elapsed
 }
 func (w work) mbPerSecond() float64 { return float64(w.bytes) / 1e6 / w.elapsed.Seconds() } // per second
 
@@ -228,7 +228,7 @@ func (c *consumer) fetchAll(topic string, offsets []int64) (size int, atEnd bool
 				break
 			}
 			offsets[p.Partition] = h.NextOffset()
-			size = size + h.Size()
+			size += h.Size()
 			records = records[h.Size():]
 		}
 		atEnd = atEnd && offsets[p.Partition] >= p.HighWatermark

@@ -48,7 +48,7 @@ func (d *decider) rescue() (proposed bool) {
 	forEachPartition(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if p.Leader != metadata.NoNode && len(p.ISR) < MinInsync(d.img.Streams[id.Stream].Config, p.Settled()) {
 			short = append(short, id)
-			budget = budget - d.catchingUpIn(p)
+			budget -= d.catchingUpIn(p)
 		}
 	})
 	if len(short) == 0 {
@@ -72,7 +72,7 @@ func (d *decider) rescue() (proposed bool) {
 		next := slices.Concat(without(finalReplicas(p), dead[:len(by)]...), by)
 		if len(by) > 0 && d.reassign(id, p, next) {
 			proposed = true
-			budget = budget - len(by)
+			budget -= len(by)
 		}
 	}
 	return proposed

@@ -47,8 +47,8 @@ func (r Raw) WithValue(buf, value []byte) (Raw, []byte) {
 	buf = appendNullable(appendNullable(buf[:0], key), value)
 	moved := len(buf) - r.countAt
 	r.payload = append(buf, r.payload[r.countAt:]...)
-	r.countAt = r.countAt + moved
-	r.headersAt = r.headersAt + moved
+	r.countAt += moved
+	r.headersAt += moved
 	return r, r.payload
 }
 

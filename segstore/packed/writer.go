@@ -130,7 +130,7 @@ func (w *Writer) flush() error {
 	h.NewestAge = max(h.NewestAge, b.Age)
 	h.Times = h.Times.Add(b.Times)
 	h.IndexPos = uint32(b.end())
-	h.Blocks = h.Blocks + 1
+	h.Blocks++
 	w.index = append(w.index, entry...)
 	w.raw = w.raw[:0]
 	w.spans = w.spans[:0]

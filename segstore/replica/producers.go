@@ -161,7 +161,7 @@ func (ps *Producers) Observe(h *batch.Header, base int64) {
 	}
 	if p.n == ProducerWindow {
 		copy(p.window[:], p.window[1:])
-		p.n = p.n - 1
+		p.n--
 		p.hasOlder = true
 	}
 	p.window[p.n] = batchInfo{records: h.LastOffsetDelta + 1, last: lastSequence(h), end: end}

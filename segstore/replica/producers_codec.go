@@ -52,7 +52,7 @@ func (ps *Producers) Encode() []byte {
 			break
 		}
 		entries = append(entries, entry)
-		space = space - len(entry)
+		space -= len(entry)
 	}
 	for i, entry := range entries {
 		if full := ps.byID[ids[i]].encode(ids[i], ps.end, ProducerWindow); len(full)-len(entry) <= space {

@@ -59,7 +59,7 @@ func Scan(r io.ReaderAt, h Header, seqEnd uint64, fn func(Commit) error, damaged
 				return pos, err
 			}
 			pos = c.Next()
-			seq = seq + 1
+			seq++
 			continue
 		}
 		if _, isIO := errors.AsType[ioError](err); isIO {

@@ -69,8 +69,8 @@ func countCopies(d *api.Document, x *api.Durability, s *api.Stream, p *api.Parti
 	complete := slices.Concat(p.ISR, p.ELR)
 	reachable := slices.DeleteFunc(slices.Clone(complete), func(name string) bool { return !isReachable(d.Site, name) })
 	isOrphan := s.Origin != ""
-	x.FewCopies = x.FewCopies + p.Diverged // an upper bound; they are about to be orphaned
-	x.OneCopy = x.OneCopy + p.Diverged
+	x.FewCopies += p.Diverged // an upper bound; they are about to be orphaned
+	x.OneCopy += p.Diverged
 	switch {
 	case p.WantedCopies == 0, isOrphan && p.Backlog.Records+p.MaybeAcked == 0: // the site does not have the partition, or it is drained
 	case len(reachable) == 0:
@@ -86,10 +86,10 @@ func countCopies(d *api.Document, x *api.Durability, s *api.Stream, p *api.Parti
 	case len(reachable) >= p.WantedCopies:
 	case isResponsibleFor(d, p, false):
 		few, one := lackingCopies(d, p, reachable)
-		x.FewCopies = x.FewCopies + few
-		x.OneCopy = x.OneCopy + one
-		x.UnderReplicated = x.UnderReplicated + 1
-		x.Counted = x.Counted + 1
+		x.FewCopies += few
+		x.OneCopy += one
+		x.UnderReplicated++
+		x.Counted++
 	default:
 		x.UnderReplicated++
 	}

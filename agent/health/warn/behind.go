@@ -45,7 +45,7 @@ func bottleneck(b *status.BacklogGrowth, u *status.Uplink) string {
 	waiting := b.AwaitingAck
 	limited := b.Paced
 	if limit == 0 { // the limiter only keeps the link's queue short
-		waiting = waiting + limited
+		waiting += limited
 		limited = 0
 	}
 	switch max(waiting, limited, b.Preparing, b.Retrying) {

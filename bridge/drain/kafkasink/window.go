@@ -111,8 +111,8 @@ func (w *window) sent(bytes int) (r sentRequest, extra time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	r = sentRequest{bytes: bytes, at: time.Now(), ahead: w.bytesInFlight}
-	w.requests = w.requests + 1
-	w.bytesInFlight = w.bytesInFlight + bytes
+	w.requests++
+	w.bytesInFlight += bytes
 	if bytes <= w.size {
 		return r, 0
 	}
@@ -123,8 +123,8 @@ func (w *window) sent(bytes int) (r sentRequest, extra time.Duration) {
 func (w *window) completed(r sentRequest) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.requests = w.requests - 1
-	w.bytesInFlight = w.bytesInFlight - r.bytes
+	w.requests--
+	w.bytesInFlight -= r.bytes
 	took := max(time.Since(r.at), 1)
 	if w.fastest == 0 || took < w.fastest {
 		w.fastest = took
@@ -174,8 +174,8 @@ func (w *window) mayGrow(r sentRequest, took time.Duration) bool {
 func (w *window) lost(r sentRequest) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.requests = w.requests - 1
-	w.bytesInFlight = w.bytesInFlight - r.bytes
+	w.requests--
+	w.bytesInFlight -= r.bytes
 }
 
 // closed resets the measured rate, because the next connection may take a different route. After a timeout the window

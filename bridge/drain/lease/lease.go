@@ -262,7 +262,7 @@ func (l *Lease) release(ctx context.Context) error {
 	l.lateUntil = time.Now().Add(TakeoverTime) // if the write fails, this gateway waits like any other
 	l.mu.Unlock()
 	e.Holder = ""
-	e.Count = e.Count + 1
+	e.Count++
 	e.Resumable = false
 	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()

@@ -131,7 +131,7 @@ func (l *Leases) acquire(ctx context.Context, r Register, previous string, past 
 				settleTime = displaceTime
 			}
 			e.Holder = rand.Text()
-			e.Count = e.Count + 1
+			e.Count++
 			e.Resumable = isOwn
 			lease := &Lease{register: r, writing: make(chan struct{}, 1), entry: e, inherited: &inherited}
 			past.abandoned = lease // unless the claim succeeds

@@ -72,9 +72,9 @@ func (o *Options) Span(run []byte) Span {
 				return s.closed()
 			}
 		}
-		s.Batches = s.Batches + 1
-		s.Records = s.Records + records
-		s.Bytes = s.Bytes + size
+		s.Batches++
+		s.Records += records
+		s.Bytes += size
 		if large || s.Records >= maxRecords {
 			return s.closed()
 		}

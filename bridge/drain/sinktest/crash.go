@@ -30,7 +30,7 @@ func AtEveryStep(t *testing.T, minSteps, stride int, test func(*Crash)) {
 			c := &Crash{At: at, Done: make(chan struct{})}
 			group.Go(func() { test(c) })
 			last = c
-			at = at + stride
+			at += stride
 		}
 		group.Wait()
 		t.Logf("crashed up to step %d", last.At)

@@ -284,9 +284,9 @@ func (f *fetch) readNext(ctx context.Context, p *partitionResult) bool {
 	}
 	n = len(f.records) - from
 	p.records = append(p.records, span{from, from + n})
-	p.bytes = p.bytes + n
-	f.remaining = f.remaining - n
-	f.bytes = f.bytes + n
+	p.bytes += n
+	f.remaining -= n
+	f.bytes += n
 	if corrupt || 2*n < space { // Read may stop at the end of a segment
 		return true
 	}

@@ -57,7 +57,7 @@ func (f *Fanout) PublishUnstored(u record.Unstored) {
 		return
 	}
 	q.entries = append(q.entries, unstoredEntry{u, time.Now().Add(maxUnstoredWait)})
-	q.bytes = q.bytes + u.Message.Size
+	q.bytes += u.Message.Size
 	q.length.Add(1)
 	retry.Wake(p.early.added)
 }
@@ -76,7 +76,7 @@ func (q *unstoredQueue) pop(next int64) (m *record.Message, wait time.Duration) 
 	}
 	q.entries[0] = unstoredEntry{}
 	q.entries = q.entries[1:]
-	q.bytes = q.bytes - first.Message.Size
+	q.bytes -= first.Message.Size
 	q.length.Add(-1)
 	return first.Message, 0
 }

@@ -142,7 +142,7 @@ func (r *Relay) Send(all []record.Unstored) {
 				continue
 			}
 			q.frames = append(q.frames, f)
-			q.bytes = q.bytes + len(f.bytes)
+			q.bytes += len(f.bytes)
 		}
 		retry.Wake(q.added)
 	}

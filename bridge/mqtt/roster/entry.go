@@ -219,8 +219,8 @@ func (e *Entry) end(now time.Duration, how End) {
 
 // shift converts the entry's times to those of another roster.
 func (e *Entry) shift(by time.Duration) {
-	e.First = e.First + by
-	e.Since = e.Since + by
-	e.Seen = e.Seen + by
-	e.Ended = e.Ended + by
+	e.First += by
+	e.Since += by
+	e.Seen += by
+	e.Ended += by
 }

@@ -45,7 +45,7 @@ func (r *Roster) trim(now time.Duration, p pool) {
 	for _, e := range r.entries {
 		if !e.Connected && poolOf(e) == p {
 			members = append(members, e)
-			size = size + e.size()
+			size += e.size()
 		}
 	}
 	evict := func(e *Entry) {

@@ -58,7 +58,7 @@ func Bytes(n int64) string {
 	unit := 0
 	for size >= 1024 {
 		size = size / 1024
-		unit = unit + 1
+		unit++
 	}
 	if unit == 0 {
 		return strconv.FormatInt(n, 10) + "B"

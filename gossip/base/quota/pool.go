@@ -112,9 +112,9 @@ func (p *Pool) fits(u *Lease) bool { return p.used == 0 || p.used+u.size <= p.li
 
 func (p *Pool) grant(a *poolAccount, u *Lease) {
 	p.grants++
-	p.used = p.used + u.size
+	p.used += u.size
 	p.held[u] = struct{}{}
-	a.size = a.size + u.size
+	a.size += u.size
 	a.lastGrant = p.grants
 	u.since = time.Now()
 	u.progress = u.since
@@ -244,8 +244,8 @@ func (l *Lease) Release() {
 	a := p.principals[l.principal]
 	if _, ok := p.held[l]; ok {
 		delete(p.held, l)
-		p.used = p.used - l.size
-		a.size = a.size - l.size
+		p.used -= l.size
+		a.size -= l.size
 	} else {
 		p.dequeue(a, slices.Index(a.waiting, l))
 	}

@@ -110,7 +110,7 @@ func batchesInRange(raw []byte, at, last int64) (b []byte, next int64) {
 		if leavesGap || outOfRange {
 			return raw[:size], next
 		}
-		size = size + len(one)
+		size += len(one)
 		next = h.NextOffset()
 	}
 }

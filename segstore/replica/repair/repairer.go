@@ -332,8 +332,8 @@ func (r *Repairer) fetch(ctx context.Context, e *loss) {
 			break
 		}
 		at = got.next
-		all.readable = all.readable + got.readable
-		all.restored = all.restored + got.restored
+		all.readable += got.readable
+		all.restored += got.restored
 		all.deletedEnd = max(all.deletedEnd, got.deletedEnd)
 		if all.readable == 0 {
 			unrecoverableEnd = min(at, last+1)

@@ -82,7 +82,7 @@ func (ino *inode) write(write int64, b []byte, off int64) {
 		}
 		done := copy(pg[at:], b)
 		b = b[done:]
-		off = off + int64(done)
+		off += int64(done)
 		ino.cache.set(i, pg, off)
 		ino.dirty = append(ino.dirty, version{write: write, index: i, page: pg, size: ino.cache.size})
 	}
@@ -202,8 +202,8 @@ func (f *powerCutFile) ReadAt(b []byte, off int64) (int, error) {
 	for n < len(b) && off < c.size {
 		end := min(vfs.PageSize, c.size-off/vfs.PageSize*vfs.PageSize)
 		done := copy(b[n:], c.page(int(off / vfs.PageSize))[off%vfs.PageSize:end])
-		n = n + done
-		off = off + int64(done)
+		n += done
+		off += int64(done)
 	}
 	if n < len(b) {
 		return n, io.EOF

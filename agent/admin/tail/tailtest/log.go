@@ -101,7 +101,7 @@ func (l *Log) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 			break
 		}
 		buf = append(buf, b...)
-		size = size + len(b)
+		size += len(b)
 	}
 	l.readBytes += size
 	return buf, nil

@@ -253,6 +253,6 @@ func forEachBlock(p []byte, off int64, visit func(number int64, at int, chunk []
 		n := min(len(p), blockBytes-at)
 		visit(off/blockBytes, at, p[:n])
 		p = p[n:]
-		off = off + int64(n)
+		off += int64(n)
 	}
 }
