@@ -157,7 +157,7 @@ func (s *SiteConfig) site() (site *configdata.Site, ok bool) {
 
 // isMember returns false for gateways that were removed from the site, whose reports remain in the table.
 func (s *SiteConfig) isMember(name string) bool {
-	if name == s.gateway.Config.Gateway.Name {
+	if name == s.gateway.Config.Gateway.Name || s.gateway.Site.ID() == "" { // without a site, any other name is a previous one
 		return true
 	}
 	_, ok := s.gateway.Site.Image().Member(name)

@@ -64,9 +64,11 @@ func (r *Retained) leads(p metadata.PartitionID) bool {
 // Run waits for the table, and then runs the index until ctx is canceled. With a stale table, the index would treat
 // records that retention has since deleted as lost.
 func (r *Retained) Run(ctx context.Context) error {
-	catchUp, cancel := context.WithTimeout(ctx, site.CatchUpTimeout)
-	_ = r.table.AwaitCaughtUp(catchUp)
-	cancel()
+	if !r.site.IsStandalone() {
+		catchUp, cancel := context.WithTimeout(ctx, site.CatchUpTimeout)
+		_ = r.table.AwaitCaughtUp(catchUp)
+		cancel()
+	}
 	close(r.caughtUp)
 	_ = r.table.AwaitEnd(ctx) // if ctx is canceled, Run only cleans up
 	return r.Index.Run(ctx)
