@@ -38,7 +38,7 @@ func TestAccessOnSite(t *testing.T) {
 		}
 	})
 	a, b := gateways[0], gateways[1]
-	await.True(t, func() bool { return a.serving.Load() && b.serving.Load() }, "the MQTT servers")
+	await.True(t, func() bool { return a.isReady.Load() && b.isReady.Load() }, "the MQTT servers")
 	hash, _ := users.Hash("secret", true)
 	ctx := await.Context(t)
 	if err := a.access.Users.Put(ctx, userlist.Change{Name: "adam", Value: hash}, userlist.Change{Name: "eve", Value: hash}); err != nil {
@@ -102,7 +102,7 @@ func TestNamesNeedPasswordsOnceThereAreUsers(t *testing.T) {
 		addresses[i] = [2]string{porttest.Reserve(t), porttest.Reserve(t)}
 		c.MQTT.Listeners, c.Kafka.Address = []mqtt.Listener{{Address: addresses[i][0]}}, addresses[i][1]
 	})[0]
-	await.True(t, func() bool { return a.serving.Load() }, "the MQTT server")
+	await.True(t, func() bool { return a.isReady.Load() }, "the MQTT server")
 	expect := func(user, password string, want bool) {
 		t.Helper()
 		c := paho.NewClient(paho.NewClientOptions().AddBroker("tcp://" + addresses[0][0]).SetUsername(user).SetPassword(password).SetProtocolVersion(4))

@@ -91,7 +91,7 @@ type Agent struct {
 	status       *admin.Server
 	reporter     *health.Reporter
 
-	serving atomic.Bool // all parts are running
+	isReady atomic.Bool // all parts are running
 }
 
 // New returns an agent without a board or a site config. Nothing is opened until it runs.

@@ -260,7 +260,7 @@ func TestAgentFeedsWatchdog(t *testing.T) {
 // awaitMQTT waits until devices can connect, and returns the addresses of the listeners.
 func (a *Agent) awaitMQTT(t testing.TB) string {
 	t.Helper()
-	await.True(t, func() bool { return a.serving.Load() }, "devices to be able to connect")
+	await.True(t, func() bool { return a.isReady.Load() }, "devices to be able to connect")
 	return a.servers.MQTTAddresses()
 }
 

@@ -11,16 +11,23 @@ import (
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
 	"cistern/segstore/ingest/ingesttest"
 )
 
 var rejectedPartition = metadata.PartitionID{Stream: metadata.RejectedStream}
 
+type withoutSender struct{ *streams.Rejected }
+
+func (w withoutSender) Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
+	return w.AppendFrom(ctx, ingest.Sender{}, p, r, c, seq)
+}
+
 // reject appends a message to the stream of rejected messages.
 func (a *Agent) reject(t *testing.T, topic string, value []byte) {
 	t.Helper()
 	r := batch.Record{Key: []byte(topic), Value: value, Headers: []batch.RecordHeader{{Key: "cistern.rejected", Value: []byte("why")}, {Key: "mqtt.client", Value: []byte("press-7")}}}
-	if err := ingesttest.Append(t.Context(), a.servers.Rejected, rejectedPartition, r); err != nil {
+	if err := ingesttest.Append(t.Context(), withoutSender{a.servers.Rejected}, rejectedPartition, r); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -75,7 +75,7 @@ func (a *Agent) run(ctx context.Context) error {
 		}
 		return errors.Join(err, a.stop(parts, errors.Join(context.Cause(ctx), err)))
 	}
-	a.serving.Store(true)
+	a.isReady.Store(true)
 	a.notifyManager("READY=1")
 	a.log.Info("ready", "after", time.Since(a.started).Round(time.Millisecond).String(),
 		"mqtt", a.servers.MQTTAddresses(), "web_ui", cmp.Or(a.status.URL(), "none"), "data", a.config.Gateway.Data, "uplink", a.uplinkName())
@@ -178,7 +178,7 @@ func (a *Agent) watch(ctx context.Context) error {
 	for {
 		a.upstream.Poll()
 		if !a.siteConfig.IsChanging() {
-			a.site.UpdateBacklogPolicy(a.serving.Load())
+			a.site.UpdateBacklogPolicy(a.isReady.Load())
 		}
 		a.retireStreams(ctx)
 		a.auditedFiles.Poll()

@@ -140,7 +140,7 @@ func (m *movingGateway) start() (a *Agent, stop func()) {
 		ctx, cancel := context.WithCancel(context.Background())
 		ended := make(chan error, 1)
 		go func() { ended <- a.run(ctx) }()
-		await.True(m.t, func() bool { return a.serving.Load() || len(ended) > 0 }, "devices to be able to connect")
+		await.True(m.t, func() bool { return a.isReady.Load() || len(ended) > 0 }, "devices to be able to connect")
 		if len(ended) == 0 {
 			stop = sync.OnceFunc(func() {
 				cancel()

@@ -30,7 +30,7 @@ func TestRemovedGatewayRejectsDevices(t *testing.T) {
 	g.Agent = New(g.config, "test", testLog(t))
 	g.stop = run(t, g.Agent)
 	g.awaitRemoved()
-	if g.serving.Load() {
+	if g.isReady.Load() {
 		t.Error("devices can connect after a restart")
 	}
 

@@ -2,6 +2,7 @@ package check
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"slices"
 
@@ -35,15 +36,25 @@ func SideEffects(c config.Config) ([]string, error) {
 
 // Preview implements rollout.Preview. It checks a config against the parts of a running gateway.
 type Preview struct {
-	*tail.Source     // for RecentTopics
-	*uplink.Upstream // for CheckNewTopics
-	Site             *site.Site
-	Sessions         *table.Table
+	Records  *tail.Source
+	Upstream *uplink.Upstream
+	Site     *site.Site
+	Sessions *table.Table
+}
+
+// RecentTopics is [tail.Source.RecentTopics].
+func (p *Preview) RecentTopics(ctx context.Context) map[string]string {
+	return p.Records.RecentTopics(ctx)
+}
+
+// CheckNewTopics is [uplink.Upstream.CheckNewTopics].
+func (p *Preview) CheckNewTopics(ctx context.Context, next *config.Config) error {
+	return p.Upstream.CheckNewTopics(ctx, next)
 }
 
 // SideEffects is like the function [SideEffects].
-func (p Preview) SideEffects(next *config.Config) []string {
-	return sideEffects(p.Store, p.Site.Streams(), p.Sessions, next)
+func (p *Preview) SideEffects(next *config.Config) []string {
+	return sideEffects(p.Records.Store, p.Site.Streams(), p.Sessions, next)
 }
 
 // sideEffects implements SideEffects for the config next. existing are the streams that the site has now.

@@ -2,6 +2,7 @@ package servers
 
 import (
 	"net/netip"
+	"time"
 
 	"cistern/agent/site"
 	"cistern/agent/streams"
@@ -14,7 +15,7 @@ import (
 
 // peers connects the MQTT server to those of the other gateways. It implements mqtt.Site.
 type peers struct {
-	*site.ReplicatedSite
+	site  *site.ReplicatedSite
 	relay *relay.Relay
 }
 
@@ -29,14 +30,21 @@ func (s *Servers) deliverUnstored(u record.Unstored) {
 	}
 }
 
+func (p *peers) WasDisconnected(since time.Time) bool { return p.site.WasDisconnected(since) }
+
+func (p *peers) IsAvailable(id metadata.PartitionID) bool {
+	stream, ok := p.site.Stream(id.Stream)
+	return !ok || p.site.Forward.CheckAvailable(id, stream.Acks) == nil
+}
+
 func (p *peers) Relay(all []record.Unstored) { p.relay.Send(all) }
 
 func (p *peers) TrackVIP(client netip.AddrPort, port uint16, open bool) {
-	p.VIP.Track(vip.Connection{Client: client, Port: port}, open)
+	p.site.VIP.Track(vip.Connection{Client: client, Port: port}, open)
 }
 
 func (p *peers) isAlive(gateway string) bool {
-	m, ok := p.Image().Member(gateway)
+	m, ok := p.site.Image().Member(gateway)
 	return ok && !m.Fenced
 }
 

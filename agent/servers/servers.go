@@ -99,8 +99,8 @@ func (s *Servers) Start(start part.StartFunc) {
 		start(part.ConsumerGroups, s.groups.Run)
 	}
 	if p := s.peers; p != nil {
-		start(part.Relay, func(ctx context.Context) error { return p.relay.Run(ctx, p.Port.Listener(relay.Protocol)) })
-		start(part.ForwardedRequests, func(ctx context.Context) error { return s.kafka.ServePeers(ctx, p.Port.Listener(broker.Protocol)) })
+		start(part.Relay, func(ctx context.Context) error { return p.relay.Run(ctx, p.site.Port.Listener(relay.Protocol)) })
+		start(part.ForwardedRequests, func(ctx context.Context) error { return s.kafka.ServePeers(ctx, p.site.Port.Listener(broker.Protocol)) })
 	}
 }
 
@@ -126,7 +126,7 @@ func (s *Servers) Listen(start part.StartFunc, admitsClients bool) error {
 // ServeMQTT starts serving devices. Call it after Listen.
 func (s *Servers) ServeMQTT(start part.StartFunc) {
 	if s.peers != nil {
-		start(part.VirtualIP, s.peers.VIP.Run) // stops after the MQTT server, so that devices see their connections close
+		start(part.VirtualIP, s.peers.site.VIP.Run) // stops after the MQTT server, so that devices see their connections close
 	}
 	start(part.MQTT, s.Site.WhileMember(s.MQTT().Run))
 }

@@ -107,12 +107,6 @@ func (c *Core) EffectiveConfig(stream metadata.StreamConfig) metadata.StreamConf
 	return stream
 }
 
-// IsAvailable implements mqtt.Site.
-func (c *Core) IsAvailable(p metadata.PartitionID) bool {
-	stream, ok := c.Stream(p.Stream)
-	return !ok || c.Forward.CheckAvailable(p, stream.Acks) == nil
-}
-
 // applyToReplicas applies the metadata to the replicas. If a replica can't be stored locally, it records the
 // error and logs it once.
 func (c *Core) applyToReplicas(image *metadata.Image) {

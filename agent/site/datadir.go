@@ -237,7 +237,7 @@ func (s *ReplicatedSite) restartWithoutLogs() error {
 
 // storeName returns the store ID with which this gateway registers its logs.
 func (d *Dir) storeName(o *logOwner) string {
-	name := fmt.Sprintf("%x", d.Store.ID())
+	name := diskID(d.Store)
 	if o.Logs != "" {
 		name += "-" + o.Logs
 	}

@@ -27,7 +27,7 @@ func openStandalone(core *Core) (Membership, error) {
 		return nil, err
 	}
 	s.Quorum = standalone.New(standalone.Config{
-		Site: fmt.Sprintf("%x", s.store.ID()), Name: s.name,
+		Site: diskID(s.store), Name: s.name,
 		Streams:   slices.DeleteFunc(s.store.Streams(), func(c metadata.StreamConfig) bool { return metadata.IsGatewayLocal(c.Name) }),
 		Epoch:     func(p metadata.PartitionID) int32 { return s.store.Log(p).Epoch() },
 		PutStream: s.store.PutStream,
@@ -50,7 +50,7 @@ func (s standaloneSite) Start(start part.StartFunc, _ Uplink) {
 // run retries opening any replicas that could not be read at startup, and then waits until ctx is
 // canceled.
 func (s standaloneSite) run(ctx context.Context) error {
-	for s.replicaError.Load() != "" && retry.Sleep(ctx, checkInterval) == nil {
+	for s.lastReplicaError() != "" && retry.Sleep(ctx, checkInterval) == nil {
 		s.applyToReplicas(s.Quorum.Image())
 	}
 	<-ctx.Done()

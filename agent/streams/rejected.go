@@ -31,12 +31,12 @@ func NewRejected(store *segstore.Store, records *ingest.Accumulator) *Rejected {
 	return &Rejected{store: store, records: records}
 }
 
-// Append implements mqtt.RejectedLog.
-func (r *Rejected) Append(ctx context.Context, p metadata.PartitionID, rec *batch.Record, c ingest.Completion, seq uint64) error {
+// AppendFrom implements mqtt.Appender.
+func (r *Rejected) AppendFrom(ctx context.Context, from ingest.Sender, p metadata.PartitionID, rec *batch.Record, c ingest.Completion, seq uint64) error {
 	if err := r.ensureStream(); err != nil {
 		return err
 	}
-	return r.records.Append(ctx, p, rec, c, seq)
+	return r.records.AppendFrom(ctx, from, p, rec, c, seq)
 }
 
 func (r *Rejected) ensureStream() error {

@@ -30,12 +30,6 @@ type Appender interface {
 	AppendFrom(ctx context.Context, from ingest.Sender, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error
 }
 
-// RejectedLog stores the records of rejected messages.
-type RejectedLog interface {
-	// Append is like Appender.AppendFrom with the zero Sender.
-	Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error
-}
-
 // Listener is the configuration of one listener. The struct tags of Listener, Route and Limits are the option
 // names in the config file. The values are validated by package agent/config.
 type Listener struct {
@@ -140,7 +134,7 @@ type Config struct {
 	Appender Appender
 	// Rejected stores messages that cannot be stored in their own stream. They go to partition 0 of
 	// metadata.RejectedStream. If Rejected is nil, they are only counted.
-	Rejected  RejectedLog
+	Rejected  Appender
 	Disks     Disks
 	DiskQuota *quota.Disk // divides the backlog's disk space among clients; nil if any client may fill it
 	// Origin recognizes the site's own records when a client loops them back. They are acknowledged but not

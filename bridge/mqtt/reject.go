@@ -197,7 +197,9 @@ func (s *Server) storeRejected(ctx context.Context, router *Router, p *packet.Pu
 	}
 	var m record.Mapper
 	opts := record.Options{Key: p.Topic, Rejection: reason, Site: router.site, ClockMark: router.clockMark}
-	appendRecord := func(r *batch.Record) error { return s.config.Rejected.Append(ctx, rejectedPartition, r, done, seq) }
+	appendRecord := func(r *batch.Record) error {
+		return s.config.Rejected.AppendFrom(ctx, ingest.Sender{}, rejectedPartition, r, done, seq)
+	}
 	err := appendRecord(m.ToRecord(p, &opts, time.Now()))
 	if errors.Is(err, ingest.ErrTooLarge) {
 		firstPart := packet.Publish{QoS: p.QoS, Retain: p.Retain, Payload: p.Payload[:min(len(p.Payload), packet.TruncatedSize)]}

@@ -21,7 +21,7 @@ import (
 )
 
 // storeRejectedMessages makes the server store rejected messages.
-func storeRejectedMessages(c *setup) { c.Rejected = c.Appender.(*store) }
+func storeRejectedMessages(c *setup) { c.Rejected = c.Appender }
 
 // wantRejected checks that n rejected messages are stored, and returns them.
 func (g *gateway) wantRejected(t *testing.T, n int) []batch.Record {

@@ -32,9 +32,9 @@ const (
 	confirmAfter = 5 * time.Minute
 )
 
-// LearningTime is how long it may take to learn the time of a boot once the uplink has come up or a gateway has
+// learningTime is how long it may take to learn the time of a boot once the uplink has come up or a gateway has
 // started.
-const LearningTime = 15 * time.Second
+const learningTime = 15 * time.Second
 
 // BootTimes stores when this host was booted. A record received before the clock was set carries only the
 // time since boot. When it is drained, perhaps many boots later and by another gateway, its real time is
@@ -144,7 +144,7 @@ func (t *BootTimes) Measure() int64 {
 // askPeers returns the time of the current boot according to another gateway. If none knows the time, it returns 0
 // and tells the site how far apart the boots are.
 func (t *BootTimes) askPeers(ctx context.Context) (int64, error) {
-	urgent := t.current.Load() == 0 && time.Since(t.site.LastArrival()) < LearningTime
+	urgent := t.current.Load() == 0 && time.Since(t.site.LastArrival()) < learningTime
 	if !urgent && time.Now().Before(t.nextAsk) {
 		return 0, nil
 	}

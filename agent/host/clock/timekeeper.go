@@ -51,7 +51,7 @@ func (t *Timekeeper) RequestTime() { t.reports.SendSoon() }
 // triggers a report, whose response carries the time.
 func (t *Timekeeper) askUpstreamTime() (time.Time, bool) {
 	now, ok := t.upstream.UpstreamTime()
-	if upFor, up := t.upstream.UpFor(); !ok && up && upFor < LearningTime {
+	if upFor, up := t.upstream.UpFor(); !ok && up && upFor < learningTime {
 		t.reports.SendFirst()
 	}
 	return now, ok
@@ -61,10 +61,10 @@ func (t *Timekeeper) askUpstreamTime() (time.Time, bool) {
 // gateway that has just started has yet to report its boot.
 func (t *Timekeeper) ExpectsTime() bool {
 	t.askUpstreamTime() // with a battery-backed clock, nothing else asks
-	if upFor, _ := t.upstream.UpFor(); upFor < LearningTime {
+	if upFor, _ := t.upstream.UpFor(); upFor < learningTime {
 		return true
 	}
-	return t.site != nil && time.Since(t.site.LastArrival()) < LearningTime
+	return t.site != nil && time.Since(t.site.LastArrival()) < learningTime
 }
 
 // TrustedTime is the source for [segstore.Store.UseTime].
