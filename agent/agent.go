@@ -65,7 +65,7 @@ type Agent struct {
 	metrics     *metrics.Set
 	problems    *mqtt.Problems
 	roster      *roster.Roster
-	health      *warn.Health
+	warnings    *warn.Health
 	credentials certs.CredentialSet
 
 	// The parts, in the order in which open creates them. Each uses only those above it, apart from connect.
@@ -85,7 +85,7 @@ type Agent struct {
 	access       *access.Control
 	upstream     *uplink.Upstream
 	bridges      bridges.Bridges
-	siteConfig   *rollout.SiteConfig
+	rollouts     *rollout.SiteConfig
 	downlink     *downlink.Downlink
 	servers      *servers.Servers
 	status       *admin.Server
@@ -111,7 +111,7 @@ func New(c config.Config, version string, log *slog.Logger) *Agent {
 	}
 	a.log = a.incidents.Watch(bundle.KeepRecent(log, a.recent))
 	a.problems = mqtt.NewProblems(a.metrics, a.log)
-	a.health = &warn.Health{Log: a.log}
+	a.warnings = &warn.Health{Log: a.log}
 	return a
 }
 

@@ -166,7 +166,7 @@ func TestStartFails(t *testing.T) {
 			}
 			restarted := newAgent(t, "")
 			restarted.config.Gateway.Data = a.config.Gateway.Data
-			if err := restarted.openStore(); err != nil {
+			if err := restarted.openJournal(); err != nil {
 				t.Fatalf("the data directory can't be reopened: %v", err)
 			}
 			if err := restarted.close(); err != nil {

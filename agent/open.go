@@ -41,16 +41,16 @@ import (
 // are started here.
 func (a *Agent) open() error {
 	for _, step := range []func() error{
-		a.openStore,
+		a.openJournal,
 		a.openSite,
 		a.openStreams,
 		a.openAccess,
-		a.openUpstream,
+		a.openUplink,
 		a.openBridges,
 		a.openRollouts,
 		a.openDownlink,
 		a.openServers,
-		a.openReporter,
+		a.openHealth,
 	} {
 		if err := step(); err != nil {
 			return err
@@ -68,7 +68,7 @@ func (a *Agent) connect() {
 	a.store.UseTime(a.time.TrustedTime)
 	a.site.OnChange(a.upstream.Cursors.UpdateReleased)
 	a.site.OnChange(a.servers.ReconnectDevices)
-	a.siteConfig.Watch(a.reporter)
+	a.rollouts.Watch(a.reporter)
 }
 
 func (a *Agent) storeConfig() segstore.Config {
@@ -77,8 +77,8 @@ func (a *Agent) storeConfig() segstore.Config {
 	return c
 }
 
-// openStore opens the data directory.
-func (a *Agent) openStore() (err error) {
+// openJournal opens the data directory.
+func (a *Agent) openJournal() (err error) {
 	g := &a.config.Gateway
 	c := a.storeConfig()
 	c.Clock.Boot = a.clock.Boot
@@ -110,7 +110,7 @@ func (a *Agent) openSite() (err error) {
 		ProposeTimeout: proposeTimeout,
 		SiteConfig:     a.siteConfigDir,
 		DiskQuota:      a.diskQuota,
-		Health:         a.health,
+		Health:         a.warnings,
 		Audit:          a.audit,
 	})
 	if err != nil {
@@ -133,7 +133,7 @@ func (a *Agent) openStreams() error {
 	c := ingest.Config{Store: a.store, Budget: a.budget, CheckLarge: a.site.CheckLarge, Logger: a.log}
 	c.MaxPendingBytes = min(process.DeviceMemory()/8, ingest.DefaultPendingBytes)
 	a.localIngest = ingest.New(c)
-	c.Journal = a.site.Forward
+	c.Journal = a.site.Forward // the way to the leaders' journals
 	a.ingest = ingest.New(c)
 	a.tables = &streams.Tables{Store: a.store, Site: a.site, Records: a.ingest, Logger: a.log}
 	a.sessions = a.tables.Open(streams.SessionsTable(a.store))
@@ -148,8 +148,8 @@ func (a *Agent) openAccess() (err error) {
 	return err
 }
 
-// openUpstream opens the drain.
-func (a *Agent) openUpstream() (err error) {
+// openUplink opens the drain.
+func (a *Agent) openUplink() (err error) {
 	a.upstream, err = uplink.Open(uplink.Config{
 		File:        &a.config,
 		InstanceID:  a.instanceID,
@@ -184,7 +184,7 @@ func (a *Agent) openBridges() (err error) {
 }
 
 func (a *Agent) openRollouts() error {
-	a.siteConfig = rollout.OpenSiteConfig(rollout.Gateway{
+	a.rollouts = rollout.OpenSiteConfig(rollout.Gateway{
 		Config:  &a.config,
 		Store:   a.store,
 		Site:    a.site,
@@ -229,7 +229,7 @@ func (a *Agent) openDownlink() error {
 		Now:           a.time.TimeAndSource,
 		RequestTime:   a.time.RequestTime,
 		ClockMark:     a.clock.Mark,
-		HandleRequest: a.siteConfig.Respond,
+		HandleRequest: a.rollouts.Respond,
 		Logger:        a.log,
 	}
 	if !a.site.IsStandalone() {
@@ -239,7 +239,7 @@ func (a *Agent) openDownlink() error {
 	return nil
 }
 
-// openServers creates the servers for devices and for operators. They don't listen yet.
+// openServers configures the servers for devices and for operators. They don't listen yet.
 func (a *Agent) openServers() (err error) {
 	a.servers = servers.New(&a.config, a.version, servers.Parts{
 		Store:     a.store,
@@ -266,13 +266,13 @@ func (a *Agent) openServers() (err error) {
 	return err
 }
 
-func (a *Agent) openReporter() error {
+func (a *Agent) openHealth() error {
 	c := health.Config{
 		File:       &a.config,
 		Version:    a.version,
 		InstanceID: a.instanceID,
 		Started:    a.started,
-		Health:     a.health,
+		Health:     a.warnings,
 		Incidents:  a.incidents,
 		Metrics:    a.metrics,
 		Logger:     a.log,
@@ -292,7 +292,7 @@ func (a *Agent) openReporter() error {
 		Site:        a.site,
 		Uplink:      a.upstream,
 		Poster:      a.upstream.Poster(),
-		Rollouts:    a.siteConfig,
+		Rollouts:    a.rollouts,
 		Servers:     a.servers,
 		Roster:      a.roster,
 		Users:       a.access.Users,
@@ -333,7 +333,7 @@ func (a *Agent) handleRequests() {
 	a.site.HandleRequests(s)
 	a.access.HandleRequests(s)
 	a.upstream.HandleRequests(s)
-	a.siteConfig.HandleRequests(s)
+	a.rollouts.HandleRequests(s)
 	a.reporter.HandleRequests(s)
 	api.GetClock.Handle(s, a.time.Read)
 	api.ForgetDevice.Handle(s, a.servers.ForgetDevice)

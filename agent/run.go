@@ -110,7 +110,7 @@ func (a *Agent) start(parts *part.Supervisor) {
 	a.servers.Start(parts.Start)
 	parts.Start(part.Clock, a.time.Run)
 	a.upstream.Start(parts.Start)
-	parts.Start(part.SiteConfig, a.siteConfig.Run)
+	parts.Start(part.SiteConfig, a.rollouts.Run)
 	a.reporter.Start(parts.Start)
 	parts.Start(part.Watch, a.watch)
 	parts.Start(part.JournalCheck, func(ctx context.Context) error { return a.heartbeat.CheckJournal(ctx, a.store.AwaitCommitters) })
@@ -132,7 +132,7 @@ func (a *Agent) serve(ctx context.Context, parts *part.Supervisor) error {
 		// Finding that owner is slow, so it waits until devices are served.
 		defer func() { a.reporter.SetWebUIError(fmt.Sprint(listen.Cause(err))) }()
 	}
-	awaitSite := func(ctx context.Context) error { return a.site.Await(ctx, a.access.Users, a.siteConfig) }
+	awaitSite := func(ctx context.Context) error { return a.site.Await(ctx, a.access.Users, a.rollouts) }
 	if err := parts.Await(ctx, awaitSite); err != nil {
 		return err
 	}
@@ -146,7 +146,7 @@ func (a *Agent) serve(ctx context.Context, parts *part.Supervisor) error {
 // A gateway that can't run the committed site config does all its other work, but opens no listeners. The
 // decision holds for the life of the process: rollout.SiteConfig restarts the gateway when it has to change.
 func (a *Agent) serveClients(ctx context.Context, parts *part.Supervisor) error {
-	admitsClients := a.siteConfig.DecideAdmission()
+	admitsClients := a.rollouts.DecideAdmission()
 	if !admitsClients {
 		a.site.RefuseClients()
 	}
@@ -177,7 +177,7 @@ const watchInterval = 5 * time.Second
 func (a *Agent) watch(ctx context.Context) error {
 	for {
 		a.upstream.Poll()
-		if !a.siteConfig.IsChanging() {
+		if !a.rollouts.IsChanging() {
 			a.site.UpdateBacklogPolicy(a.isReady.Load())
 		}
 		a.retireStreams(ctx)
@@ -197,7 +197,7 @@ func (a *Agent) retireStreams(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, timeLimit)
 	defer cancel()
 	a.upstream.Retirer.Poll(func(log *segstore.Log) int64 {
-		if a.siteConfig.IsChanging() {
+		if a.rollouts.IsChanging() {
 			return 0 // a rollback may bring the stream back
 		}
 		return a.bridges.NeededFrom(log.Partition(), a.servers.NeededFrom(ctx, log))

@@ -55,7 +55,7 @@ func TestBacklogFromBeforeTheSite(t *testing.T) {
 	g0, g1 := New(configs[0], "test", testLog(t)), New(configs[1], "test", testLog(t))
 	run(t, g0)
 	stop = run(t, g1)
-	await.True(t, func() bool { return len(g1.health.Active()) > 0 }, "g1 to be open")
+	await.True(t, func() bool { return len(g1.warnings.Active()) > 0 }, "g1 to be open")
 	if d := g1.Status(); !hasWarning(d, api.UnderReplicated) || digest.Durability(d).OneCopy != before+1 {
 		t.Errorf("before the site is formed: got %+v and the warnings %+v, want %d records with one copy", digest.Durability(d), d.Health, before+1)
 	}

@@ -76,7 +76,7 @@ func runTwo(t *testing.T, change func(i int, c *config.Config)) (gateways [2]*Ag
 // timeout.
 func electFirst(t testing.TB, g0 *Agent) *Agent {
 	t.Helper()
-	await.True(t, func() bool { return len(g0.health.Active()) > 0 }, "g0 to be open")
+	await.True(t, func() bool { return len(g0.warnings.Active()) > 0 }, "g0 to be open")
 	s := g0.site
 	await.True(t, func() bool {
 		s.Quorum.(*quorum.Quorum).Suspect("unknown")

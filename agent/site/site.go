@@ -54,7 +54,7 @@ type Site struct {
 	Replicated *ReplicatedSite
 }
 
-// Membership is all that differs between a standalone gateway and one that has a [site] section. [ReplicatedSite]
+// Membership is what the site does differently for a standalone gateway and for one with a [site] section. [ReplicatedSite]
 // documents the methods, and standalone.go has the other implementation.
 type Membership interface {
 	// From start to stop.

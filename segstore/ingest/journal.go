@@ -6,7 +6,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Journal delivers finished batches to their partition leaders. It is implemented by forward.Forwarder. None
+// Journal delivers finished batches to their partition leaders. It is implemented by forward.Journal. None
 // of its methods may block.
 type Journal interface {
 	// IsLocal reports whether all leaders are permanently on this gateway. If so, no batch is ever late, and
