@@ -21,16 +21,18 @@ import (
 // checkDrained checks that retention can't free records that a drainer still has to send.
 func (s *site) checkDrained() {
 	for _, g := range s.gateways {
-		p := g.running()
-		if p == nil {
-			continue
+		if p := g.running(); p != nil && !s.t.Failed() {
+			p.inspect(p.checkDrained)
 		}
-		for _, id := range s.partitions() {
-			_, isDrainer := p.replicas.Drains(id)
-			cursor, running := p.drain.Cursor(id)
-			if log := p.store.Log(id); isDrainer && running && log.Released() > max(cursor, log.StartOffset()) && !s.t.Failed() {
-				s.t.Errorf("gateway %s, %s: the released offset is %d, but the drain's cursor is %d", g.name, id, log.Released(), cursor)
-			}
+	}
+}
+
+func (p *process) checkDrained() {
+	for _, id := range p.s.partitions() {
+		_, isDrainer := p.site.Replicas.Drains(id)
+		cursor, running := p.upstream.Drain.Cursor(id)
+		if log := p.store.Log(id); isDrainer && running && log.Released() > max(cursor, log.StartOffset()) {
+			p.s.t.Errorf("gateway %s, %s: the released offset is %d, but the drain's cursor is %d", p.g.name, id, log.Released(), cursor)
 		}
 	}
 }
@@ -59,22 +61,23 @@ func (s *site) settle() (err error) {
 // busyErr returns an error unless all replicas have all records and know that they have been drained.
 func (s *site) busyErr() error {
 	image := s.image()
-	if !s.isInSync() {
-		return fmt.Errorf("replicas are not in sync: %+v, %+v", image.Streams[s.stream.Name].Partitions, image.Streams[metadata.TablePrefix+tableName].Partitions)
+	if err := s.outOfSyncErr(); err != nil {
+		return err
 	}
 	errs := []error{s.pendingCommandsErr()}
 	for _, g := range s.gateways {
-		p := g.running()
+		p := g.serving()
 		if p == nil {
 			return fmt.Errorf("gateway %s is down", g.name)
 		}
-		for _, f := range p.forward.Status().Partitions {
+		for _, f := range p.site.Forward.Status().Partitions {
 			if f.Held > 0 {
 				errs = append(errs, fmt.Errorf("gateway %s still has batches to forward: %+v", g.name, f))
 			}
 		}
-		for _, d := range p.drain.Status().Partitions {
-			if d.Lag > 0 || d.State != status.DrainIdle {
+		for _, d := range p.upstream.Drain.Status().Partitions {
+			isBusy := d.Lag > 0 || d.State != status.DrainIdle
+			if isBusy && d.Partition.Stream != metadata.StatusStream { // its reports never end
 				errs = append(errs, fmt.Errorf("gateway %s is still draining %s: %s, lag %d: %s", g.name, d.Partition, d.State, d.Lag, d.Reason))
 			}
 		}
@@ -95,8 +98,6 @@ func indexOf(value []byte) int {
 
 // check compares the upstream and the table with the ledger.
 func (s *site) check() {
-	s.ledger.mu.Lock()
-	defer s.ledger.mu.Unlock()
 	arrived := s.readStream()
 	s.checkExactlyOnceInOrder(arrived)
 	s.checkNoneLost(arrived)
@@ -118,7 +119,8 @@ func (s *site) checkReplicas() {
 		start := int64(0)
 		for _, n := range image.Partition(id).Replicas {
 			p := s.gatewayOf(image.Members[n]).running()
-			replicas, start = append(replicas, p), max(start, p.store.Log(id).StartOffset())
+			replicas = append(replicas, p)
+			start = max(start, p.store.Log(id).StartOffset())
 		}
 		first := s.scrub(replicas[0], id, start)
 		for _, p := range replicas[1:] {
@@ -146,7 +148,7 @@ func (s *site) scrub(p *process, id metadata.PartitionID, at int64) (all []byte)
 			return nil
 		case isLost && s.hasCounted(bitRot) && time.Now().Before(limit):
 			s.count("repairs by scrubbing")
-			p.replicas.Repairer().Repair(id, lost.FirstOffset, lost.LastOffset)
+			p.site.Replicas.Repairer().Repair(id, lost.FirstOffset, lost.LastOffset)
 			time.Sleep(time.Second)
 		case err != nil:
 			s.t.Errorf("gateway %s: %v", p.g.name, err)

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -48,15 +47,12 @@ type put struct {
 
 // ledger records everything that the clients have sent.
 type ledger struct {
-	mu      sync.Mutex
 	records []publishedRecord
 	values  map[string][]put // writes to the table by key, oldest first
 }
 
 // add registers a new record and returns it along with its index.
 func (l *ledger) add(origin string, p metadata.PartitionID) (*batch.Record, int) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
 	l.records = append(l.records, publishedRecord{source: source{origin, p}, span: span{from: time.Now()}})
 	n := len(l.records) - 1
 	return &batch.Record{Timestamp: time.Now().UnixMilli(), Value: []byte(strconv.Itoa(n))}, n
@@ -64,43 +60,79 @@ func (l *ledger) add(origin string, p metadata.PartitionID) (*batch.Record, int)
 
 // recordAck records an acknowledgment, unless the process died before it could have sent it.
 func (p *process) recordAck(n int, acks metadata.Acks) {
-	if p.g.running() != p || acks.Stronger(p.s.stream.Acks) != metadata.AcksAll {
+	if p.g.process == p {
+		p.s.recordAck(n, acks)
+	}
+}
+
+func (s *site) recordAck(n int, acks metadata.Acks) {
+	if acks.Stronger(s.stream.Acks) != metadata.AcksAll {
 		return
 	}
-	l := &p.s.ledger
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	l := &s.ledger
 	if r := &l.records[n]; !r.acked {
 		r.acked, r.to = true, time.Now()
 	}
 }
 
-// startClients starts two devices and a table writer on each gateway, plus Kafka clients of every kind.
+// startClients starts three devices and a table writer on each gateway, plus Kafka clients of every kind.
 func (s *site) startClients(ctx context.Context) {
 	s.ledger.values = map[string][]put{}
 	every := func(d time.Duration, do func()) {
-		s.running.Go(func() {
+		go func() {
 			for retry.Sleep(ctx, s.upTo(2*d)) == nil {
 				do()
 			}
-		})
+		}()
 	}
 	for _, g := range s.gateways {
+		every(time.Second, func() { g.publishOverMQTT(ctx) })
 		every(250*time.Millisecond, func() {
-			if p := g.running(); p != nil {
-				p.publish(fmt.Sprint("device at ", g.name, " ", p.start), device{p})
-			}
+			g.serve(func(p *process) { p.publish(fmt.Sprint("device at ", g.name, " ", p.start), device{p}) })
 		})
-		every(400*time.Millisecond, g.withdrawingPublisher())
+		publish := withdrawingPublisher()
+		every(400*time.Millisecond, func() { g.serve(publish) })
 		value := 0
-		every(time.Second, func() { value++; g.put(value) })
+		every(time.Second, func() {
+			value++
+			g.serve(func(p *process) { p.put(value) })
+		})
 	}
 	for _, acks := range []metadata.Acks{metadata.AcksNone, metadata.AcksLeader, metadata.AcksAll} {
 		for range 2 {
-			every(700*time.Millisecond, func() { s.produceWithoutID(acks) })
+			every(700*time.Millisecond, func() { s.anyGateway().serve(func(p *process) { p.produceWithoutID(acks) }) })
 		}
 		c := &producer{s: s, acks: acks, partition: s.anyPartition()}
 		every(600*time.Millisecond, c.produce)
+	}
+}
+
+// serve handles a client's request in the gateway's process, if that accepts clients.
+func (g *gateway) serve(request func(*process)) {
+	if p := g.serving(); p != nil {
+		p.do(func() { request(p) })
+	}
+}
+
+// publishOverMQTT runs one connection of a device that publishes with QoS 1. It resends nothing.
+func (g *gateway) publishOverMQTT(ctx context.Context) {
+	s, p := g.s, g.serving()
+	if p == nil || p.config.removed {
+		return
+	}
+	c, _, err := s.connect(ctx, p, "sensor-"+g.name, false)
+	if err != nil {
+		return
+	}
+	defer c.Close()
+	for retry.Sleep(ctx, s.upTo(time.Second)) == nil {
+		topic := fmt.Sprint(s.stream.Name, "/", s.pick(4), "/value")
+		r, n := s.ledger.add(fmt.Sprint("sensor at ", c.LocalAddr()), p.routes.Router().PartitionOf(topic))
+		if c.publish(topic, r.Value) != nil {
+			return
+		}
+		s.count("messages acknowledged over MQTT")
+		s.recordAck(n, metadata.AcksNone)
 	}
 }
 
@@ -112,7 +144,6 @@ func (s *site) anyPartition() metadata.PartitionID {
 func (p *process) publish(origin string, c ingest.Completion) {
 	id := p.s.anyPartition()
 	r, n := p.s.ledger.add(origin, id)
-	r.Timestamp = p.g.wallClock().UnixMilli()
 	_ = p.ingest.Append(p.ctx, id, r, c, uint64(n)) // a rejected message is never acknowledged
 }
 
@@ -143,33 +174,24 @@ func (d *withdrawingDevice) Withdraws(stalled bool) bool {
 
 // withdrawingPublisher returns a function that publishes with QoS 2, reconnecting if its connection has
 // closed.
-func (g *gateway) withdrawingPublisher() func() {
+func withdrawingPublisher() func(*process) {
 	var d *withdrawingDevice
 	connections := 0
-	return func() {
-		p := g.running()
-		if p == nil {
-			return
-		}
+	return func(p *process) {
 		if d == nil || d.p != p || d.ended.Load() {
 			d = &withdrawingDevice{device: device{p}}
 			connections++
 		}
-		p.publish(fmt.Sprint("device with QoS 2 at ", g.name, " ", connections), d)
+		p.publish(fmt.Sprint("device with QoS 2 at ", p.g.name, " ", connections), d)
 	}
 }
 
 // put sets one of the gateway's keys in the table.
-func (g *gateway) put(value int) {
-	p := g.running()
-	if p == nil {
-		return
-	}
+func (p *process) put(value int) {
+	g := p.g
 	key, began := fmt.Sprint(g.name, g.s.pick(4)), time.Now()
 	if p.table.Put(p.ctx, key, []byte(strconv.Itoa(value))) == nil && g.running() == p {
 		l := &g.s.ledger
-		l.mu.Lock()
-		defer l.mu.Unlock()
 		l.values[key] = append(l.values[key], put{value, span{began, time.Now()}})
 	}
 }
@@ -190,24 +212,21 @@ func (s *site) newBatch(origin string, id metadata.PartitionID, by batch.Produce
 // receives the result.
 func (p *process) deliver(id metadata.PartitionID, one []byte, n int, acks metadata.Acks) <-chan error {
 	done := make(chan error, 1)
-	p.forward.Deliver([]*replica.Append{{Partition: id, Batch: slices.Clone(one), Acks: acks, Done: func(a *replica.Append) {
+	a := &replica.Append{Partition: id, Batch: slices.Clone(one), Acks: acks, Done: func(a *replica.Append) {
 		if a.Err == nil && acks != metadata.AcksNone { // acks=0 has no response
 			p.recordAck(n, acks)
 		}
 		done <- a.Err
-	}}})
+	}}
+	p.site.Forward.Deliver([]*replica.Append{a})
 	return done
 }
 
 // produceWithoutID sends a batch from a Kafka client that has no producer ID, and waits for the result. It does not retry.
-func (s *site) produceWithoutID(acks metadata.Acks) {
-	if p, id := s.anyGateway().running(), s.anyPartition(); p != nil {
-		one, n := s.newBatch(fmt.Sprint("client with acks ", acks, " at ", p.g.name, " ", p.start), id, batch.NoProducer)
-		select {
-		case <-p.deliver(id, one, n, acks):
-		case <-p.ctx.Done():
-		}
-	}
+func (p *process) produceWithoutID(acks metadata.Acks) {
+	id := p.s.anyPartition()
+	one, n := p.s.newBatch(fmt.Sprint("client with acks ", acks, " at ", p.g.name, " ", p.start), id, batch.NoProducer)
+	<-p.deliver(id, one, n, acks)
 }
 
 // producer is a Kafka client with a producer ID. It resends its batch, through any gateway, until it is
@@ -222,7 +241,7 @@ type producer struct {
 }
 
 func (p *producer) produce() {
-	process := p.s.anyGateway().running()
+	process := p.s.anyGateway().serving()
 	if process == nil {
 		return
 	}
@@ -232,10 +251,14 @@ func (p *producer) produce() {
 	if p.batch == nil {
 		p.batch, p.n = p.s.newBatch(fmt.Sprint("producer ", p.next.ID), p.partition, p.next)
 	}
+	var response <-chan error
+	if !process.inspect(func() { response = process.deliver(p.partition, p.batch, p.n, p.acks) }) {
+		return
+	}
 	select {
-	case <-process.ctx.Done():
-	case <-time.After(p.s.produceTimeout()):
-	case err := <-process.deliver(p.partition, p.batch, p.n, p.acks):
+	case <-process.dead:
+	case <-time.After(3*time.Second + p.s.slowestCommit()):
+	case err := <-response:
 		switch {
 		case err == nil:
 			p.batch = nil

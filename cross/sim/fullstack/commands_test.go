@@ -10,26 +10,19 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/bridge/downlink"
-	"cistern/bridge/downlink/kafkasource"
-	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
-	"cistern/bridge/mqtt/session"
 	"cistern/bridge/record"
-	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
-	"cistern/segstore/replica/sitelog"
 	"cistern/segstore/table"
 )
 
@@ -73,7 +66,12 @@ func (m *sentMessage) String() string {
 }
 
 // formatClock formats a time the way the gateways' logs do.
-func formatClock(t time.Time) string { return t.Local().Format("15:04:05.000") }
+func formatClock(t time.Time) string {
+	if t.IsZero() {
+		return "never"
+	}
+	return trueTime(t).Format("15:04:05.000")
+}
 
 // final returns the command's first final receipt.
 func (m *sentMessage) final() (r downlink.Receipt, ok bool) {
@@ -88,7 +86,6 @@ func (m *sentMessage) final() (r downlink.Receipt, ok bool) {
 type traffic struct {
 	busy chan struct{} // a semaphore held while the topic is modified; a mutex would stall virtual time
 
-	mu             sync.Mutex
 	sent           []*sentMessage
 	devices        []*subscriber
 	firstReceiptAt time.Time
@@ -96,8 +93,6 @@ type traffic struct {
 }
 
 func (c *traffic) add(m *sentMessage) (payload []byte) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
 	m.from = time.Now()
 	c.sent = append(c.sent, m)
 	return []byte(strconv.Itoa(len(c.sent) - 1))
@@ -106,13 +101,18 @@ func (c *traffic) add(m *sentMessage) (payload []byte) {
 // commandStreams returns the streams that the downlink and the MQTT server use. They have the same
 // replication settings as the run's main stream.
 func (s *site) commandStreams() (all []metadata.StreamConfig) {
-	for _, name := range []string{metadata.CommandsStream, metadata.ReceiptsStream, controlStream} {
+	for _, name := range []string{controlStream, metadata.CommandsStream, metadata.ReceiptsStream} {
 		c := metadata.DefaultStreamConfig(name)
-		c.Replicas, c.MinInsync, c.SiteOnly = s.stream.Replicas, s.stream.MinInsync, name != metadata.ReceiptsStream
+		c.Replicas = s.stream.Replicas
+		c.MinInsync = s.stream.MinInsync
+		c.SiteOnly = name != metadata.ReceiptsStream
 		all = append(all, c)
 	}
-	all[2].Partitions = 2
-	return append(all, table.Stream(downlink.TableName), table.Stream(sessionsTable))
+	if !s.hasCommands {
+		return all[:1] // the last route needs a stream
+	}
+	all[0].Partitions = 2
+	return all
 }
 
 // segmentBytes is small, so that segments roll often. But like a real one, a segment must hold any batch, and the
@@ -124,55 +124,13 @@ func (o options) segmentBytes() int64 {
 	return segstore.MinSegmentBytes
 }
 
-// openDownlink sets up the downlink and the MQTT server, and returns the loops that the caller must run.
-func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) error {
-	s := p.s
-	p.logs = sitelog.New(sitelog.Config{Replicas: p.replicas, Peers: p, Logger: p.log})
-	logs := func(id metadata.PartitionID) (fanout.Log, error) { return p.logs.Open(id) }
-	openTable := func(c table.Config) *table.Table {
-		c.Store, c.Records, c.Replicas, c.Logger = p.store, p.ingest, p.replicas, p.log
-		return table.New(c)
-	}
-	ledger, sessions := openTable(table.Config{Name: downlink.TableName, MaxBytes: downlink.TableBytes}), openTable(table.Config{Name: sessionsTable, Choose: session.Choose})
-	router, err := mqtt.NewRouter([]record.Route{{Filter: "#", Stream: controlStream, Acks: metadata.AcksAll, Local: true}, {Filter: "#", Stream: metadata.CommandsStream}},
-		func(stream string) int32 {
-			return map[string]int32{controlStream: 2, metadata.CommandsStream: 1}[stream]
-		}, "site", nil)
-	p.must(err)
-	reader := &commandReader{p: p, router: router, outages: outages{}}
-	c := downlink.Config{
-		Site: "site", Allows: func(topic string) bool { return strings.HasSuffix(topic, "/set") },
-		Source: &kafkasource.Source{Client: sink.Client(), ClientConfig: p.upstreamConfig(), Topic: commandsTopic, Group: "site", SiteID: func() string { return "site" }, Fallbacks: sink.Fallbacks(),
-			Wait: 5 * time.Second, Logger: p.log},
-		MayRead: func() bool {
-			_, drains := p.drain.Cursor(metadata.PartitionID{Stream: metadata.ReceiptsStream})
-			return drains && sink.Uplink().State != status.UplinkDown // unlike the agent, this needs no quorum, so two gateways may read concurrently
-		},
-		Store: p.store, Logs: logs, Partitions: reader.partitions, Leader: reader, Records: p.ingest, Table: ledger, PinBytes: 1 << 20,
-		Now: p.newClock(sink), ClockMark: func(dst []byte, _ time.Time) []byte { return dst }, Logger: p.log,
-	}
-	if !s.standalone {
-		c.Gateway = p.g.name
-	}
-	p.downlink, p.sessions = downlink.New(c), sessions
-	store := session.New(session.Config{Table: sessions, Gateway: p.g.name, Logger: p.log,
-		Live: func() map[metadata.PartitionID]int64 { return p.mqtt.LivePositions() },
-		Alive: func(gateway string) bool {
-			m, ok := p.Image().Member(gateway)
-			return ok && !m.Fenced
-		}})
-	p.mqtt = mqtt.New(mqtt.Config{Router: func() *mqtt.Router { return router }, Appender: p.ingest, Logs: logs, Sessions: store, Commands: watchedCommands{p.downlink, s}, Logger: p.log})
-	return []func(context.Context) error{ledger.Run, sessions.Run, store.Run, p.mqtt.Run, p.downlink.Read,
-		func(ctx context.Context) error { return p.downlink.Run(ctx, p.mqtt) }}
-}
-
 // commandReader passes on the calls that the downlink makes to store commands, and sets sentMessage.wasCutOff
 // and wasOffline.
 type commandReader struct {
 	p         *process
-	router    *mqtt.Router
-	wasCutOff bool    // while it built a barrier of the next batch
-	outages   outages // likewise
+	config    downlink.Config // the original
+	wasCutOff bool            // while it built a barrier of the next batch
+	outages   outages         // likewise
 }
 
 // outages has the period during which each partition was seen to have no in-sync replica within reach.
@@ -195,9 +153,9 @@ func (o outages) hasTimedOut(id metadata.PartitionID) bool {
 
 func (r *commandReader) partitions(topic string) []metadata.PartitionID {
 	r.wasCutOff = r.wasCutOff || !r.p.hasQuorum()
-	id := r.router.PartitionOf(topic)
+	id := r.p.routes.Router().PartitionOf(topic)
 	r.outages.observe(id, time.Now(), r.p.reachesISR(id))
-	return r.router.Partitions(topic)
+	return r.config.Partitions(topic)
 }
 
 func (r *commandReader) Deliver(batches []*replica.Append) {
@@ -207,18 +165,16 @@ func (r *commandReader) Deliver(batches []*replica.Append) {
 			continue
 		}
 		wasCutOff := r.wasCutOff && r.p.hasQuorum()
-		partition := r.router.PartitionOf(string(command.Key))
+		partition := r.p.routes.Router().PartitionOf(string(command.Key))
 		wasOffline := !r.p.reachesISR(partition) || r.outages.hasTimedOut(partition)
-		c.mu.Lock()
 		m := c.sent[indexOf(command.Value)]
 		m.wasCutOff = m.wasCutOff || wasCutOff
 		m.localPartition = partition
 		m.wasOffline = m.wasOffline || wasOffline
-		c.mu.Unlock()
 	}
 	r.wasCutOff = false
 	clear(r.outages)
-	r.p.replicas.Deliver(batches)
+	r.config.Leader.Deliver(batches)
 }
 
 // reachesISR reports whether the process is connected to an in-sync replica of a partition, which may be its own.
@@ -227,10 +183,10 @@ func (p *process) reachesISR(id metadata.PartitionID) bool {
 	image := p.s.image()
 	isConnected := func(n metadata.NodeID) bool {
 		other := p.reach(p.s.gatewayOf(image.Members[n]))
-		return other == p || other != nil && other.ctx.Err() == nil
+		return other == p || (other != nil && !other.hasStoppedReplicas)
 	}
 	state := image.Partition(id)
-	return p.s.standalone || state != nil && slices.ContainsFunc(state.ISR, isConnected)
+	return p.s.standalone || (state != nil && slices.ContainsFunc(state.ISR, isConnected))
 }
 
 // watchedCommands creates gates that set sentMessage.wasSkipped.
@@ -261,27 +217,10 @@ func (g watchedGate) record(m *record.Message, a mqtt.Admission) mqtt.Admission 
 	if a.Message != nil || a.MustWait {
 		return a
 	}
-	g.s.traffic.mu.Lock()
-	defer g.s.traffic.mu.Unlock()
 	if sent := g.s.traffic.sent[indexOf(m.Payload)]; sent.recipient != nil && sent.recipient.id == g.client {
 		sent.wasSkipped = true
 	}
 	return a
-}
-
-// newClock returns a clock for a process. It starts out wrong by hours or days, and only some processes ever
-// learn the time from the upstream.
-func (p *process) newClock(sink *kafkasink.Sink) func() (time.Time, downlink.TimeSource) {
-	s := p.s
-	skew, learns := s.upTo(96*time.Hour)-48*time.Hour, p.g == s.gateways[0] || s.pick(2) == 0
-	var hasLearned atomic.Bool
-	return func() (time.Time, downlink.TimeSource) {
-		if hasLearned.Load() || learns && sink.Uplink().State == status.UplinkUp {
-			hasLearned.Store(true)
-			return time.Now(), downlink.UpstreamTime
-		}
-		return time.Now().Add(skew), downlink.NoTime
-	}
 }
 
 // startCommands sends commands and local messages until sending is canceled. The devices and the receipt
@@ -292,8 +231,8 @@ func (s *site) startCommands(ctx, sending context.Context) {
 	if !s.hasBacklog { // its uplink outage must last into the faults
 		s.awaitReader()
 	}
-	s.running.Go(func() { s.readReceipts(ctx) })
-	s.running.Go(func() {
+	go s.readReceipts(ctx)
+	s.tester.Go(func() {
 		for retry.Sleep(sending, s.upTo(time.Second)) == nil {
 			d := s.traffic.devices[s.pick(3)]
 			switch s.pick(10) {
@@ -314,12 +253,7 @@ func (s *site) startCommands(ctx, sending context.Context) {
 // come first, and the site would hold back most commands of the run.
 func (s *site) awaitReader() {
 	isReading := func(g *gateway) bool { return g.running().downlink.Status().Reading }
-	for start := time.Now(); !slices.ContainsFunc(s.gateways, isReading); time.Sleep(faultStep) {
-		if time.Since(start) > s.settleWithin {
-			s.t.Errorf("no gateway of a new site reads commands after %s without a fault", s.settleWithin)
-			return
-		}
-	}
+	s.await("a gateway to read commands", func() bool { return slices.ContainsFunc(s.gateways, isReading) })
 }
 
 // sendCommand sends a command that expires after the given number of seconds. An expiry of 0 selects a long
@@ -364,8 +298,6 @@ func (s *site) restoreCommands(*gateway, time.Duration) func() {
 	kept := s.pick(len(all) + 1)
 	s.upstream.recreate(commandsTopic)
 	s.upstream.produce(all[:kept]...)
-	c.mu.Lock()
-	defer c.mu.Unlock()
 	for _, r := range all[kept:] {
 		c.sent[indexOf(r.Value)].lost = true
 	}
@@ -379,7 +311,6 @@ func (s *site) readReceipts(ctx context.Context) {
 		for _, record := range client.PollFetches(ctx).Records() {
 			var r downlink.Receipt
 			s.upstream.must(json.Unmarshal(record.Value, &r))
-			s.traffic.mu.Lock()
 			m := s.traffic.sent[indexOf([]byte(r.ID))]
 			m.receipts = append(m.receipts, r)
 			s.traffic.firstReceiptAt = cmp.Or(s.traffic.firstReceiptAt, time.Now())
@@ -389,7 +320,6 @@ func (s *site) readReceipts(ctx context.Context) {
 			if r.State.IsFinal() && m.to.IsZero() {
 				m.to = time.Now()
 			}
-			s.traffic.mu.Unlock()
 		}
 	}
 }
@@ -397,7 +327,7 @@ func (s *site) readReceipts(ctx context.Context) {
 // isExcused reports whether a message, or the state of a command, was in flight when the only in-sync disk
 // lost synced writes.
 func (s *site) isExcused(m *sentMessage) bool {
-	for _, c := range s.commandStreams() {
+	for _, c := range append(s.commandStreams(), table.Stream(downlink.TableName), table.Stream(sessionsTable)) {
 		for n := range c.Partitions {
 			if s.onlyDiskLostWrites(metadata.PartitionID{Stream: c.Name, Partition: n}, m.span) {
 				return s.accept(commandOnLyingDisk)
@@ -410,8 +340,6 @@ func (s *site) isExcused(m *sentMessage) bool {
 // pendingCommandsErr returns an error unless every command either has its final receipt or was lost by the
 // upstream before the site read it.
 func (s *site) pendingCommandsErr() error {
-	s.traffic.mu.Lock()
-	defer s.traffic.mu.Unlock()
 	for n, m := range s.traffic.sent {
 		_, final := m.final()
 		due := !m.local && (!m.lost || len(m.receipts) > 0)
@@ -434,8 +362,6 @@ func (s *site) checkCommandsWork() {
 	for limit := time.Now().Add(s.settleWithin); s.pendingCommandsErr() != nil && time.Now().Before(limit); {
 		time.Sleep(time.Second)
 	}
-	s.traffic.mu.Lock()
-	defer s.traffic.mu.Unlock()
 	for _, m := range last {
 		if r, _ := m.final(); r.State != downlink.Delivered {
 			s.t.Errorf("a command sent after the faults was not delivered: %v", m)
@@ -445,8 +371,6 @@ func (s *site) checkCommandsWork() {
 
 // checkCommands compares the receipts with what the devices saw.
 func (s *site) checkCommands() {
-	s.traffic.mu.Lock()
-	defer s.traffic.mu.Unlock()
 	for n, m := range s.traffic.sent {
 		if err := s.checkReceipts(n, m); err != nil && !s.isExcused(m) {
 			s.t.Errorf("command %d: %v; %v", n, err, m)

@@ -6,10 +6,10 @@ import (
 	"context"
 	"errors"
 	"net"
+	"net/netip"
 	"slices"
 	"time"
 
-	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
@@ -17,7 +17,7 @@ import (
 )
 
 // subscriber is an MQTT 5 device that roams between gateways, gets switched off, and loses its network while
-// connected. Its observations are guarded by traffic.mu.
+// connected.
 type subscriber struct {
 	id         string
 	filter     string
@@ -72,22 +72,20 @@ func (s *site) startDevices(ctx, sending context.Context) {
 		{id: "press", filter: "press/set", hasSession: true},
 		{id: "robot", filter: "robot/#", hasSession: true},
 		{id: "valve", filter: "valve/set"},
-		{id: "logger", filter: "#", hasSession: true},
+		{id: "logger", filter: "+/set", hasSession: true},
 	}
 	context.AfterFunc(sending, func() {
-		s.traffic.mu.Lock()
-		defer s.traffic.mu.Unlock()
 		s.traffic.stayOnline = true
 	})
 	for _, d := range s.traffic.devices {
-		s.running.Go(func() {
+		s.tester.Go(func() {
 			for ctx.Err() == nil {
 				_ = s.subscribe(ctx, d) // every connection ends with an error
 				_ = retry.Sleep(ctx, s.upTo([]time.Duration{time.Second, 8 * time.Second}[s.pick(2)]))
 			}
 		})
 	}
-	s.running.Go(func() {
+	s.tester.Go(func() {
 		for retry.Sleep(sending, s.upTo(time.Second)) == nil {
 			_ = s.publishLocally(sending)
 		}
@@ -96,54 +94,59 @@ func (s *site) startDevices(ctx, sending context.Context) {
 
 // client is an MQTT connection.
 type client struct {
-	net.Conn
-	in *packet.Reader
+	*socket
+	in       *packet.Reader
+	packetID uint16 // of the last PUBLISH
 }
 
-var errGatewayDown = errors.New("the gateway is down")
+var (
+	errGatewayDown = errors.New("the gateway is down")
+	errRejected    = errors.New("the gateway has not accepted the packet")
+)
 
-// connect connects to a gateway's process, which may be nil. The connection is unbuffered toward the client,
-// so a message counts as arrived only when it is read.
+// connect connects to a gateway's process, which may be nil.
 func (s *site) connect(ctx context.Context, p *process, id string, hasSession bool) (c *client, present bool, err error) {
 	if p == nil {
 		return nil, false, errGatewayDown
 	}
 	p.log.Info("client connecting", "client", id)
-	near, far := net.Pipe()
-	context.AfterFunc(p.ctx, func() { far.Close() })
-	context.AfterFunc(ctx, func() { near.Close() })
-	p.mqtt.ServeConn(pausableConn{far, p})
-	c = &client{slowWrites{near, sinktest.Buffered(writeOnly{near, ctx}, s.delay)}, packet.NewReader(near, 1<<10, nil)}
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	nc, err := s.nic.Dial(ctx, net.TCPAddrFromAddrPort(netip.AddrPortFrom(p.g.ip, mqttPort)))
+	if err != nil {
+		return nil, false, err
+	}
+	c = &client{socket: nc.(*socket), in: packet.NewReader(nc, 1<<10, nil)}
+	if p.g.process != p {
+		c.Close()
+		return nil, false, errGatewayDown
+	}
 	connect := packet.Connect{Version: packet.V5, ClientID: []byte(id), CleanStart: !hasSession}
 	if hasSession {
 		connect.Properties.SetNumber(packet.SessionExpiryInterval, 86400)
 	}
 	var ack packet.Connack
 	body, err := c.request(connect.AppendTo(nil))
-	if err == nil && (ack.Decode(packet.V5, body) != nil || ack.Reason.Failed()) {
-		err = errors.New("the connection was rejected")
+	if err != nil || ack.Decode(packet.V5, body) != nil || ack.Reason.Failed() {
+		c.Close()
+		return nil, false, errRejected
 	}
-	return c, ack.SessionPresent, err
+	return c, ack.SessionPresent, nil
 }
 
-// slowWrites is a connection whose writes take time.
-type slowWrites struct {
-	net.Conn
-	out net.Conn
-}
-
-func (w slowWrites) Write(b []byte) (int, error) { return w.out.Write(b) }
-func (w slowWrites) Close() error                { return errors.Join(w.out.Close(), w.Conn.Close()) }
-
-// writeOnly is a connection whose reads block until a context is canceled.
-type writeOnly struct {
-	net.Conn
-	ctx context.Context
-}
-
-func (w writeOnly) Read([]byte) (int, error) {
-	<-w.ctx.Done()
-	return 0, net.ErrClosed
+// publish publishes a message with QoS 1, and returns an error unless it is acknowledged.
+func (c *client) publish(topic string, payload []byte) error {
+	c.packetID++
+	p := packet.Publish{Topic: []byte(topic), QoS: 1, PacketID: c.packetID, Payload: payload}
+	body, err := c.request(p.AppendTo(nil, packet.V5))
+	if err != nil {
+		return err
+	}
+	var ack packet.Ack
+	if ack.Decode(packet.V5, body) != nil || ack.PacketID != c.packetID || ack.Reason.Failed() {
+		return errRejected
+	}
+	return nil
 }
 
 // request sends a packet and returns the body of the next packet received.
@@ -158,9 +161,7 @@ func (c *client) request(b []byte) ([]byte, error) {
 
 // subscribe runs one connection of a device.
 func (s *site) subscribe(ctx context.Context, d *subscriber) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	p := s.anyGateway().running()
+	p := s.anyGateway().serving()
 	if p == nil {
 		return errGatewayDown
 	}
@@ -172,7 +173,7 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 	}
 	failedReads := p.failedReads.Load()
 	c, present, err := s.connect(ctx, p, d.id, d.hasSession)
-	if d.hasUnreadSession(p.sessions.Get, p.failedReads.Load()-failedReads) && s.accept(subscriptionUnreadable) {
+	if d.hasUnreadSession(p.session, p.failedReads.Load()-failedReads) && s.accept(subscriptionUnreadable) {
 		d.forks++
 		s.recordSession(d, false)
 	}
@@ -189,14 +190,15 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 		_, _ = c.Write(subscribe.AppendTo(nil, packet.V5)) // the next read returns the error
 	}
 	for leaveAt := time.Now().Add(s.upTo(15 * time.Second)); ; {
-		s.traffic.mu.Lock()
 		stayOnline := s.traffic.stayOnline
-		s.traffic.mu.Unlock()
 		if !stayOnline && time.Now().After(leaveAt) {
 			return errors.New("the device was switched off")
 		}
 		if !stayOnline && !c.in.Ready() && s.pick(25) == 0 {
 			_ = retry.Sleep(ctx, s.upTo(10*time.Second)) // simulate a network outage
+			if c.peer.err != nil {
+				return errors.New("the gateway has discarded what it could not send")
+			}
 		}
 		c.SetReadDeadline(time.Now().Add(time.Second))
 		h, body, err := c.in.Next()
@@ -208,7 +210,7 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 		}
 		d.subscription.to = cmp.Or(d.subscription.to, time.Now())
 		conn.subscription = d.subscription
-		conn.pause = p.pause.latest()
+		conn.pause = p.pause.span
 		if ackID := s.recordPacket(d, h, body, conn, stayOnline); ackID != 0 {
 			_, _ = c.Write(packet.AppendAck(nil, packet.V5, packet.TypePuback, ackID, packet.Success))
 		} else if h.Type == packet.TypePublish {
@@ -222,7 +224,9 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 func (s *site) hasStaleSession(p *process, d *subscriber) bool {
 	mayHaveIt := func(g *gateway) bool {
 		other := g.running()
-		return other == nil || bytes.Contains(other.sessions.Newest(d.id), []byte(d.filter))
+		var session []byte
+		isKnown := other != nil && other.do(func() { session = other.sessions.Newest(d.id) })
+		return !isKnown || bytes.Contains(session, []byte(d.filter))
 	}
 	subscribed := d.hasSession && !d.subscribedAt.IsZero()
 	explained := d.forks > 0 || slices.ContainsFunc(s.gateways, mayHaveIt)
@@ -240,6 +244,11 @@ func (d *subscriber) hasUnreadSession(get func(key string) ([]byte, bool), faile
 	return !bytes.Contains(session, []byte(d.filter))
 }
 
+func (p *process) session(id string) (session []byte, ok bool) {
+	p.do(func() { session, ok = p.sessions.Get(id) })
+	return session, ok
+}
+
 // lacksCommands reports whether the commands stream has no leader, or the process is cut off from it.
 func (p *process) lacksCommands() bool {
 	if p.s.standalone {
@@ -253,8 +262,6 @@ func (p *process) lacksCommands() bool {
 // recordSession records whether the gateway found the device's session, and reports whether the device is still
 // subscribed.
 func (s *site) recordSession(d *subscriber, present bool) bool {
-	s.traffic.mu.Lock()
-	defer s.traffic.mu.Unlock()
 	if !present {
 		if d.hasSession && !d.subscribedAt.IsZero() {
 			s.count("sessions that a gateway did not find")
@@ -267,8 +274,6 @@ func (s *site) recordSession(d *subscriber, present bool) bool {
 // recordPacket records a packet that a device received. It returns the packet ID to acknowledge, or 0.
 func (s *site) recordPacket(d *subscriber, h packet.Header, body []byte, conn connection, stayOnline bool) uint16 {
 	acks := stayOnline || s.pick(20) > 0
-	s.traffic.mu.Lock()
-	defer s.traffic.mu.Unlock()
 	var suback packet.Suback
 	if h.Type == packet.TypeSuback && suback.Decode(packet.V5, body) == nil && suback.Reasons[0] == 1 {
 		d.subscribedAt = time.Now()
@@ -294,27 +299,22 @@ func (s *site) recordPacket(d *subscriber, h packet.Header, body []byte, conn co
 
 // publishLocally runs one connection of the panel.
 func (s *site) publishLocally(ctx context.Context) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	c, _, err := s.connect(ctx, s.anyGateway().running(), "panel", false)
-	if c != nil {
-		defer c.Close()
+	c, _, err := s.connect(ctx, s.anyGateway().serving(), "panel", false)
+	if err != nil {
+		return err
 	}
-	for id := uint16(1); err == nil && id < 8; id++ {
+	defer c.Close()
+	for range 7 {
 		d := s.traffic.devices[s.pick(3)]
 		m := &sentMessage{topic: d.topic(), local: true, recipient: d}
-		p := packet.Publish{Topic: []byte(m.topic), QoS: 1, PacketID: id, Payload: s.traffic.add(m)}
-		var body []byte
-		var ack packet.Ack
-		if body, err = c.request(p.AppendTo(nil, packet.V5)); err != nil || ack.Decode(packet.V5, body) != nil || ack.PacketID != id {
-			break
+		if err := c.publish(m.topic, s.traffic.add(m)); err != nil {
+			return err
 		}
-		s.traffic.mu.Lock()
-		if !ack.Reason.Failed() {
-			m.acceptedBy, m.to = time.Now(), time.Now()
+		m.to = time.Now()
+		m.acceptedBy = m.to
+		if err := retry.Sleep(ctx, s.upTo(time.Second)); err != nil {
+			return err
 		}
-		s.traffic.mu.Unlock()
-		err = retry.Sleep(ctx, s.upTo(time.Second))
 	}
-	return err
+	return nil
 }

@@ -73,8 +73,7 @@ func (s *site) accept(e excuse) bool {
 	return e != ""
 }
 
-// lossExcuse returns the excuse under which an acknowledged record may be missing upstream. The caller
-// must hold the ledger's lock.
+// lossExcuse returns the excuse under which an acknowledged record may be missing upstream.
 func (s *site) lossExcuse(n int, isOnAllReplicas bool) excuse {
 	switch r := &s.ledger.records[n]; {
 	case r.lostUpstream && !isOnAllReplicas:
@@ -93,8 +92,7 @@ func (s *site) lostValueExcuse(p put) excuse {
 	return ""
 }
 
-// duplicateExcuse returns the excuse under which a record may appear upstream twice. The caller must hold the
-// ledger's lock.
+// duplicateExcuse returns the excuse under which a record may appear upstream twice.
 func (s *site) duplicateExcuse(n int) excuse {
 	if slices.Contains(s.ledger.records[n].doubts, drain.DoubtOrphaned) {
 		return orphanRepeated
@@ -103,7 +101,7 @@ func (s *site) duplicateExcuse(n int) excuse {
 }
 
 // reorderExcuse returns the excuse under which a record may arrive upstream after a later one from the same
-// origin. The caller must hold the ledger's lock.
+// origin.
 func (s *site) reorderExcuse(n int) excuse {
 	doubts := s.ledger.records[n].doubts
 	if slices.Contains(doubts, drain.DoubtResent) || slices.Contains(doubts, drain.DoubtRecreated) {
@@ -149,51 +147,49 @@ func (s *site) beginFsyncLoss() (cut func()) {
 				l.partitions[metadata.PartitionID{Stream: name, Partition: int32(n)}] = &lossPartition{epoch: p.LeaderEpoch}
 			}
 		}
-		s.mu.Lock()
 		s.fsyncLosses = append(s.fsyncLosses, l)
-		s.mu.Unlock()
 		s.updateFsyncLosses(s.image())
 	}
 }
 
 // updateFsyncLosses updates the partition states of every fsync failure so far. It is called on each metadata change.
 func (s *site) updateFsyncLosses(image *metadata.Image) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	for _, l := range s.fsyncLosses {
 		faulty, _ := image.Member(s.gateways[0].name)
 		for id, x := range l.partitions {
-			p := image.Partition(id)
-			if x.resolved = x.resolved || p == nil || s.hasAckedAfter(image, id, x.epoch); !x.resolved {
-				x.onlyInSync = x.onlyInSync || p.Leader == faulty.ID && len(p.ISR) == 1
+			if p := image.Partition(id); p != nil && !x.resolved {
+				x.onlyInSync = x.onlyInSync || (p.Leader == faulty.ID && len(p.ISR) == 1)
 			}
 		}
 	}
 }
 
-// hasAckedAfter reports whether a running gateway has an acknowledged record from a later epoch. The caller
-// must hold s.mu.
-func (s *site) hasAckedAfter(image *metadata.Image, id metadata.PartitionID, epoch int32) bool {
-	return slices.ContainsFunc(s.gateways, func(g *gateway) bool {
-		// Until a replica has been opened, the store reports its log's end as the high watermark.
-		m, _ := image.Member(g.name)
-		if g.process == nil || !g.process.hasReplicas.Load() || !image.Partition(id).IsReplica(m.ID) {
-			return false
+// watchFsyncLosses calls resolveFsyncLosses for as long as the process lives.
+func (p *process) watchFsyncLosses() {
+	for range time.Tick(faultStep) {
+		if p.isRegistered() {
+			p.resolveFsyncLosses()
 		}
-		log := g.process.store.Log(id)
-		if log == nil || log.LastEpoch() <= epoch {
-			return false
+	}
+}
+
+// resolveFsyncLosses marks the partitions of which the process has an acknowledged record from after the power cut.
+func (p *process) resolveFsyncLosses() {
+	for _, l := range p.s.fsyncLosses {
+		for _, v := range p.site.Replicas.Views() { // until a replica has been opened, the store reports its log's end as the high watermark
+			x, log := l.partitions[v.Partition], p.store.Log(v.Partition)
+			if x == nil || log == nil || log.LastEpoch() <= x.epoch {
+				continue
+			}
+			_, end := log.EndOffsetForEpoch(x.epoch)
+			x.resolved = x.resolved || log.HighWatermark() > end
 		}
-		_, end := log.EndOffsetForEpoch(epoch)
-		return log.HighWatermark() > end
-	})
+	}
 }
 
 // onlyDiskLostWrites reports whether a record was in flight while a disk that was the only one in sync was losing
 // its writes.
 func (s *site) onlyDiskLostWrites(id metadata.PartitionID, during span) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	return slices.ContainsFunc(s.fsyncLosses, func(l *fsyncLoss) bool {
 		x := l.partitions[id]
 		return x != nil && x.onlyInSync && l.mayHaveLost(during)
@@ -202,8 +198,6 @@ func (s *site) onlyDiskLostWrites(id metadata.PartitionID, during span) bool {
 
 // anyDiskLostWrites reports whether a record was in flight while any disk was losing its writes.
 func (s *site) anyDiskLostWrites(during span) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	return slices.ContainsFunc(s.fsyncLosses, func(l *fsyncLoss) bool { return l.mayHaveLost(during) })
 }
 
@@ -216,7 +210,7 @@ func (l *fsyncLoss) mayHaveLost(during span) bool {
 // reports as possible duplicates.
 func (p *process) markPossibleDuplicates(u status.InDoubtRange) {
 	p.log.Info("drain: unproven", "range", u)
-	p.s.running.Go(func() {
+	p.Go(func() {
 		mark := func(r *publishedRecord) { r.doubts = append(r.doubts, u.Doubt) }
 		for !p.markRecords(metadata.PartitionID{Stream: u.Stream, Partition: u.Partition}, u.First, u.Last+1, mark) {
 			time.Sleep(faultStep)
@@ -231,12 +225,10 @@ func (p *process) markRecords(id metadata.PartitionID, from, to int64, mark func
 	if log == nil || metadata.Origin(id.Stream) != p.s.stream.Name {
 		return true
 	}
-	p.s.ledger.mu.Lock()
-	defer p.s.ledger.mu.Unlock()
 	for at := max(from, log.StartOffset()); at < min(to, log.UnsyncedOffset()); {
 		raw, err := log.ReadUnsynced(at, nil, 1)
 		if _, unreadable := err.(*segstore.UnreadableError); unreadable {
-			return p.ctx.Err() != nil
+			return false
 		}
 		if err != nil || len(raw) == 0 {
 			at++

@@ -1,7 +1,9 @@
 package fullstack
 
 import (
+	"fmt"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"strings"
 	"testing/synctest"
@@ -144,23 +146,17 @@ func (s *site) cutPowerDuringFlush(g *gateway, _ time.Duration) func() {
 	}
 }
 
-// blackout cuts the power to all gateways. They come back one at a time, in a new cluster generation.
+// blackout cuts the power to all gateways. They come back one at a time.
 func (s *site) blackout() func() {
 	for _, g := range s.gateways {
 		g.crash(true)
 	}
-	s.beginGeneration()
 	return func() {
 		for first, i := s.pick(len(s.gateways)), 0; i < len(s.gateways); i++ {
 			s.gateways[(first+i)%len(s.gateways)].boot()
 			time.Sleep(s.upTo(300 * time.Millisecond))
 		}
 	}
-}
-
-func (s *site) beginGeneration() {
-	salt := uint64(s.pick(1 << 30))
-	s.commit(metadata.Change{BeginGeneration: &metadata.BeginGeneration{Generation: s.image().Generation + 1, Salt: salt, Spread: uint16(salt % metadata.EpochSpread)}})
 }
 
 // blackoutIgnoringFsync is a blackout in which the first gateway's disk loses its most recent commits,
@@ -171,15 +167,11 @@ func (s *site) blackoutIgnoringFsync(*gateway, time.Duration) func() {
 	if p == nil || s.stream.MinInsync < 2 || !s.isInSync() {
 		return nil
 	}
-	s.mu.Lock()
 	flushed := g.disk.Crash(0, vfstest.Tear{})
-	s.mu.Unlock()
 	cut := s.beginFsyncLoss()
 	time.Sleep(s.upTo(time.Second))
 	end := s.blackout()
 	cut()
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	g.disk = flushed
 	return end
 }
@@ -189,25 +181,28 @@ func (s *site) blackoutIgnoringFsync(*gateway, time.Duration) func() {
 func (s *site) replaceDisk(g *gateway, _ time.Duration) func() {
 	_, ignoresFsync := s.intervals[ignoredFsync]
 	isOffline := func(g *gateway) bool {
-		m, _ := s.image().Member(g.name)
 		p := g.running()
 		if p == nil || s.hasUnknownOrphan(g) {
 			return true
 		}
-		return !p.hasQuorum() || !p.isRegisteredAs(m) || time.Now().Before(p.dialDoneAt)
+		return !p.hasQuorum() || !p.isRegistered()
 	}
-	if ignoresFsync || s.stream.Replicas < 3 || s.stream.MinInsync < 2 || s.hasCounted(newDisk) || !s.isInSync() || slices.ContainsFunc(s.gateways, isOffline) {
+	isRedundant := s.stream.Replicas >= 3 && s.stream.MinInsync >= 2
+	if ignoresFsync || !isRedundant || s.hasCounted(newDisk) {
+		return nil
+	}
+	if !s.isInSync() || slices.ContainsFunc(s.gateways, isOffline) {
 		return nil
 	}
 	g.crash(true)
-	time.Sleep(2 * time.Second) // wait until it is fenced
+	time.Sleep(5*time.Second + s.slowestCommit()) // wait until it is fenced
 	if s.isInISR(g) {
 		return g.boot // it is now the last in-sync replica, so with a new disk only an operator could elect a leader
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	g.disk, g.lastImage = vfstest.NewPowerCut(), metadata.NewImage()
-	g.disksReplaced++
+	g.disk = newJournalDisk()
+	if err := os.RemoveAll(g.dataDir()); err != nil {
+		s.t.Fatal(err)
+	}
 	return g.boot
 }
 
@@ -216,18 +211,19 @@ func (s *site) replaceDisk(g *gateway, _ time.Duration) func() {
 func (s *site) rot(*gateway, time.Duration) func() {
 	_, ignoresFsync := s.intervals[ignoredFsync]
 	_, replaces := s.intervals[newDisk]
-	if ignoresFsync || replaces || s.stream.MinInsync < 2 || s.stream.Acks != metadata.AcksAll || !s.isInSync() {
+	hasOtherDiskFault := ignoresFsync || replaces
+	isRedundant := s.stream.MinInsync >= 2 && s.stream.Acks == metadata.AcksAll
+	if hasOtherDiskFault || !isRedundant || !s.isInSync() {
 		return nil
 	}
-	s.mu.Lock()
 	disk := s.gateways[0].disk
-	s.mu.Unlock()
-	names, _ := disk.List("store/segments")
+	dir := s.gateways[0].dataDir() + "/segments/"
+	names, _ := disk.List(dir)
 	if names = slices.DeleteFunc(names, func(name string) bool { return !strings.HasSuffix(name, ".pack") }); len(names) == 0 {
 		return nil
 	}
 	for _, name := range names {
-		f, err := disk.Open("store/segments/" + name)
+		f, err := disk.Open(dir + name)
 		if err != nil {
 			continue // the file was removed in the meantime
 		}
@@ -240,16 +236,18 @@ func (s *site) rot(*gateway, time.Duration) func() {
 	return func() {}
 }
 
-// isInSync reports whether each partition has a leader, and all its replicas are in sync.
-func (s *site) isInSync() bool {
-	for _, stream := range s.image().Streams {
-		for _, p := range stream.Partitions {
+func (s *site) isInSync() bool { return s.outOfSyncErr() == nil }
+
+// outOfSyncErr returns an error unless each partition has a leader, and all its replicas are in sync.
+func (s *site) outOfSyncErr() error {
+	for name, stream := range s.image().Streams {
+		for n, p := range stream.Partitions {
 			if p.Leader == metadata.NoNode || len(p.ISR) < len(p.Replicas) || len(p.Adding)+len(p.Removing) > 0 {
-				return false
+				return fmt.Errorf("the replicas of %s/%d are not in sync: %+v", name, n, p)
 			}
 		}
 	}
-	return true
+	return nil
 }
 
 func (s *site) isInISR(g *gateway) bool {
@@ -266,8 +264,6 @@ func (s *site) isInISR(g *gateway) bool {
 // cut cuts the connections between g and others.
 func (s *site) cut(g *gateway, others ...*gateway) func() {
 	set := func(cut bool) {
-		s.mu.Lock()
-		defer s.mu.Unlock()
 		for _, o := range others {
 			g.cut[o] = cut && o != g
 		}
@@ -280,15 +276,13 @@ func (s *site) cut(g *gateway, others ...*gateway) func() {
 // its outages have ended, which the faults that modify a topic rely on.
 func (s *site) cutUplinks(gateways ...*gateway) func() {
 	add := func(outages int) {
-		s.mu.Lock()
-		defer s.mu.Unlock()
 		for _, g := range gateways {
 			g.outages += outages
 		}
 	}
 	add(1)
 	for _, g := range gateways {
-		if p := g.running(); p != nil {
+		if p := g.process; p != nil {
 			p.closeUplinks()
 		}
 	}
@@ -308,7 +302,12 @@ func (g *gateway) breakDisk(rule vfstest.Rule) func() {
 func (s *site) moveLeader(g *gateway, _ time.Duration) func() {
 	id, image := s.anyPartition(), s.image()
 	m, _ := image.Member(g.name)
-	s.commit(metadata.Change{Elect: &metadata.Elect{Partition: id, Node: m.ID, PartitionEpoch: image.Partition(id).PartitionEpoch}})
+	p := g.running()
+	if p == nil || s.standalone {
+		return nil
+	}
+	elect := metadata.Elect{Partition: id, Node: m.ID, PartitionEpoch: image.Partition(id).PartitionEpoch}
+	p.Go(func() { _, _ = p.site.Propose(p.ctx, metadata.Change{Elect: &elect}) }) // the site may refuse
 	return func() {}
 }
 
@@ -318,11 +317,9 @@ func (s *site) loseUpstream(*gateway, time.Duration) func() {
 	reconnect := s.cutUplinks(s.gateways...)
 	time.Sleep(time.Second) // let requests in flight arrive
 	lost := s.upstream.read(s.stream.Name)
-	s.ledger.mu.Lock()
 	for _, r := range lost {
 		s.ledger.records[indexOf(r.Value)].lostUpstream = true
 	}
-	s.ledger.mu.Unlock()
 	s.upstream.recreate(s.stream.Name)
 	reconnect()
 	time.Sleep(s.upTo(2 * time.Second))

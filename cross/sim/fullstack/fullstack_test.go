@@ -14,6 +14,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -64,7 +65,7 @@ func TestFullStack(t *testing.T) {
 	}
 	checkForcedFaults(t)
 	t.Log("compiling with the overlay: about 2 minutes on two cores the first time, seconds after that")
-	binary, err := overlay.Build(t.Context(), ".", t.TempDir())
+	binary, err := overlay.Build(t.Context(), ".", t.TempDir(), productEdits)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -152,6 +153,10 @@ func runProcess(ctx context.Context, binary string, seed uint64) (r result, err 
 	ctx, cancel := context.WithTimeout(ctx, seedTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, binary, "-test.run=^TestSeedProcess$")
+	if cmd.Dir, err = os.MkdirTemp(filepath.Dir(binary), "seed"); err != nil {
+		return r, err
+	}
+	defer os.RemoveAll(cmd.Dir)
 	cmd.Env = append(overlay.Env(seed), "CISTERN_SIM_FAULT="+os.Getenv("CISTERN_SIM_FAULT"))
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) } // prints the goroutines
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -195,11 +200,11 @@ func TestSeedProcess(t *testing.T) {
 	seed := env(t, "SCHEDULER_SEED", 0)
 	cryptotest.SetGlobalRandom(t, seed)
 	synctest.Test(t, func(t *testing.T) {
-		s := run(t, seed)
+		s := simulate(t, seed)
 		if t.Failed() {
 			return
 		}
-		digest := fmt.Sprintf("%08x-%08x", rand.Uint32(), s.logTimes.Load())
+		digest := fmt.Sprintf("%08x-%08x", rand.Uint32(), uint32(s.logTimes))
 		json.NewEncoder(os.Stdout).Encode(result{Digest: digest, Counts: s.counts})
 	})
 }

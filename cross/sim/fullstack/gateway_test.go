@@ -2,349 +2,240 @@ package fullstack
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
-	"math"
-	"net"
+	"net/netip"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
+	"cistern/agent"
+	"cistern/agent/health"
+	hostprocess "cistern/agent/host/process"
+	"cistern/agent/servers"
 	agentsite "cistern/agent/site"
+	"cistern/agent/streams"
 	"cistern/agent/uplink"
 	"cistern/bridge/downlink"
-	"cistern/bridge/drain"
-	"cistern/bridge/drain/kafkasink"
-	"cistern/bridge/drain/sinktest"
-	"cistern/bridge/kafka"
-	"cistern/bridge/mqtt"
-	"cistern/bridge/status"
-	"cistern/gossip/controller"
+	"cistern/cross/sim/overlay"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
-	"cistern/segstore/forward"
 	"cistern/segstore/ingest"
 	"cistern/segstore/replica"
-	"cistern/segstore/replica/repair"
-	"cistern/segstore/replica/sitelog"
 	"cistern/segstore/table"
 	"cistern/segstore/vfs/vfstest"
 )
 
-// gateway holds the state that outlives a process. It is guarded by site.mu.
+// gateway holds the state that outlives a process.
 type gateway struct {
-	s           *site
-	name        string
-	flushTime   time.Duration // the longest flush of its disk
-	clockError  atomic.Int64  // how far its wall clock is ahead, in nanoseconds
-	hasSlowDisk atomic.Bool   // what it last told the others
+	s          *site
+	name       string
+	ip         netip.Addr
+	flushTime  time.Duration // the longest flush of its disk
+	clockError time.Duration // how far its wall clock is ahead
 
-	process       *process          // nil while it is down
-	disk          *vfstest.PowerCut // the disk of the running process, or of the next one
-	disksReplaced int               // number of disk replacements
-	starts        uint64
-	lastImage     *metadata.Image
-	cut           map[*gateway]bool
-	outages       int // number of uplink outages in progress
+	poweredAt time.Time         // zero while it has no power
+	process   *process          // nil while it is down
+	disk      *vfstest.PowerCut // the journal of the running process, or of the next one
+	starts    int
+	cut       map[*gateway]bool
+	outages   int // number of uplink outages in progress
 }
 
-func newGateway(s *site, name string, flushTime time.Duration) *gateway {
-	return &gateway{s: s, name: name, flushTime: flushTime, disk: vfstest.NewPowerCut(), lastImage: metadata.NewImage(), cut: map[*gateway]bool{}}
+func newGateway(s *site, n int) *gateway {
+	return &gateway{s: s, name: string(rune('A' + n)), ip: netip.AddrFrom4([4]byte{10, 0, 0, byte(1 + n)}), disk: newJournalDisk(), cut: map[*gateway]bool{}}
 }
 
-// running returns the gateway's process, or nil if it is down.
+func (g *gateway) String() string             { return g.name }
+func (g *gateway) hasPower() bool             { return !g.poweredAt.IsZero() }
+func (g *gateway) dataDir() string            { return overlay.Dir + "/" + g.name }
+func (g *gateway) address(port uint16) string { return netip.AddrPortFrom(g.ip, port).String() }
+
+// running returns the gateway's process, or nil unless it has opened its parts.
 func (g *gateway) running() *process {
-	g.s.mu.Lock()
-	defer g.s.mu.Unlock()
-	return g.process
-}
-
-// process holds the components of a gateway, wired together as in package agent.
-type process struct {
-	s    *site
-	g    *gateway
-	ctx  context.Context
-	stop context.CancelFunc
-	log  *slog.Logger
-
-	stopping    atomic.Bool   // the process no longer registers
-	hasReplicas atomic.Bool   // the process has registered, and opened its replicas
-	done        chan struct{} // closed once the store has been closed
-
-	pause freeze // of all input and output
-	stall freeze // of the disk
-
-	failedReads     atomic.Int64
-	unsyncedHeaders atomic.Int64              // segments whose first write awaits its flush
-	unwritableSince atomic.Pointer[time.Time] // the first failed write since this was last cleared
-
-	faultyFS   *vfstest.Faulty
-	duringSync atomic.Pointer[func()] // called once, during the next flush
-	store      *segstore.Store
-	replicas   *replica.Manager
-	forward    forward.Journal
-	ingest     *ingest.Accumulator
-	table      *table.Table
-	cursors    *uplink.Cursors
-	orphans    *uplink.Orphans
-	retirer    *uplink.Retirer
-	drain      *drain.Drainer
-	logs       *sitelog.Logs // nil in runs without commands, as are the next three fields
-	sessions   *table.Table
-	mqtt       *mqtt.Server
-	downlink   *downlink.Downlink
-	parts      []func(context.Context) error
-
-	config     streamConfig
-	storeID    string
-	start      uint64
-	booted     time.Time
-	dialDoneAt time.Time // requests to other gateways are delayed until this time
-	lastStop   *metadata.Image
-	lost       []metadata.PartitionID // partitions with lost records that the site does not know about yet
-
-	mu       sync.Mutex
-	image    *metadata.Image
-	watchers []chan struct{}
-	arrivals map[*gateway]chan struct{} // closed when the last Produce request has arrived
-	uplinks  []net.Conn
-}
-
-// boot starts a process on the gateway's disk, unless one is already running.
-func (g *gateway) boot() {
-	s := g.s
-	s.mu.Lock()
-	if g.process != nil {
-		s.mu.Unlock()
-		return
-	}
-	g.starts++
-	p := &process{s: s, g: g, log: s.log.With("gateway", g.name), faultyFS: vfstest.NewFaulty(g.disk), storeID: fmt.Sprint(g.name, g.disksReplaced), start: g.starts,
-		lastStop: g.lastImage, image: metadata.NewImage(), arrivals: map[*gateway]chan struct{}{},
-		config: s.config, done: make(chan struct{})}
-	s.mu.Unlock()
-	p.ctx, p.stop = context.WithCancel(context.Background())
-	p.booted, p.dialDoneAt = time.Now(), time.Now().Add(s.upTo(2500*time.Millisecond))
-	p.log.Info("boots")
-	p.openStore()
-	p.openReplicas()
-	sink := p.openDrain()
-	p.parts = []func(context.Context) error{p.store.Run, p.replicas.Run, p.forward.Run, p.table.Run, p.drain.Run, p.cursors.Run, p.orphans.Run, p.retire}
-	if !s.standalone {
-		p.parts = append(p.parts, p.follow)
-	}
-	if s.hasCommands {
-		p.parts = append(p.parts, p.openDownlink(sink)...)
-	}
-	s.mu.Lock()
-	g.process = p
-	s.mu.Unlock()
-	s.running.Go(p.run)
-}
-
-func (p *process) must(err error) {
-	if err != nil && p.ctx.Err() == nil {
-		p.s.t.Errorf("gateway %s: %v", p.g.name, err)
-	}
-}
-
-func (p *process) openStore() {
-	var err error
-	p.store, err = segstore.Open(segstore.Config{Dir: "store", FS: slowFS{p.faultyFS, p}, MaxBytes: p.s.diskBytes, SegmentBytes: p.s.segmentBytes(),
-		Clock: segstore.Clock{Wall: p.g.wallClock, Sleep: func(time.Duration) {}}, Logger: p.log})
-	if err != nil {
-		panic(fmt.Sprintf("%s, gateway %s: %v", p.s.stream.Name, p.g.name, err))
-	}
-	p.lost = slices.DeleteFunc(replica.Unclean(p.store), func(id metadata.PartitionID) bool { return metadata.IsGatewayLocal(id.Stream) })
-	if _, ignoresFsync := p.s.intervals[ignoredFsync]; len(p.lost) > 0 && !ignoresFsync && !p.s.hasCounted(bitRot) {
-		p.s.t.Errorf("gateway %s lost acknowledged records of %v, although its disk kept all synced writes", p.g.name, p.lost)
-	}
-}
-
-func (p *process) openReplicas() {
-	p.replicas = replica.NewManager(replica.Config{Store: p.store, Peers: p, Controller: p, MinInsync: controller.MinInsync, Slow: p.isSlow,
-		Standalone: p.s.standalone, Logger: p.log})
-	p.forward = forward.New(forward.Config{Leader: p.replicas, Image: p.latestImage, Changed: p.replicas.Watch, MinInsync: controller.MinInsync, Logger: p.log})
-	if p.s.standalone {
-		p.forward = forward.NewDirect(p.store, p.replicas, p.latestImage)
-		p.openStandalone()
-	}
-	p.ingest = ingest.New(ingest.Config{Store: p.store, Journal: p.forward, Logger: p.log})
-	p.table = table.New(table.Config{Name: tableName, Store: p.store, Records: p.ingest, Replicas: p.replicas, Logger: p.log})
-}
-
-// latestImage returns the process's metadata, or the metadata from the last shutdown if that is newer.
-func (p *process) latestImage() *metadata.Image {
-	if image := p.Image(); image.Index >= p.lastStop.Index {
-		return image
-	}
-	return p.lastStop
-}
-
-func (p *process) upstreamConfig() kafka.Config {
-	return kafka.Config{Brokers: p.s.upstream.cluster.ListenAddrs(), ClientID: p.g.name, Dial: p.dialUpstream}
-}
-
-// batchBytes returns the size of the process's merged batches. It varies between gateways and between
-// restarts, so that a drainer splits its batches at different boundaries than its predecessor did.
-func (p *process) batchBytes() int {
-	sizes := []int{math.MaxInt32, 200, 500}
-	return sizes[(slices.Index(p.s.gateways, p.g)+int(p.start))%len(sizes)]
-}
-
-func (p *process) openDrain() *kafkasink.Sink {
-	now := p.g.steadyClock()
-	sink, err := kafkasink.New(kafkasink.Config{Client: p.upstreamConfig(), Site: "site", StreamTopic: p.topicOf, Now: now, Logger: p.log})
-	p.must(err)
-	cursors := uplink.CursorsConfig{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.proposeChecked, Standalone: p.s.standalone, Logger: p.log,
-		EffectiveConfig: func(c metadata.StreamConfig) metadata.StreamConfig { return c },
-		Add:             func(log drain.Log, session drain.ProducerSession) error { return p.drain.Add(log, session) },
-		Remove:          func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }}
-	p.cursors = uplink.NewCursors(cursors)
-	p.retirer = uplink.NewRetirer(p.cursors, p.latestImage, p.declares)
-	p.drain = drain.New(drain.Config{Sink: sinktest.Preferring(sink, p.batchBytes()), AddsIDs: true, State: p.cursors, DLQ: &sinktest.DLQ{}, CutOff: p.cursors.IsCutOff, Repairer: p.replicas.Repairer(), Now: now, Logger: p.log,
-		IsUndeclared:         p.retirer.IsUndeclaredHere,
-		OnPossibleDuplicates: p.markPossibleDuplicates,
-		AwaitsOlder:          func(id metadata.PartitionID) bool { return p.orphans.AwaitsOlder(id) },
-		OnCursor:             func(id metadata.PartitionID, offset int64) { p.replicas.SetCursor(p.store.Log(id), offset) }})
-	for _, log := range p.store.Logs() {
-		if c, _ := p.store.Stream(log.Partition().Stream); c.Drains() {
-			p.must(uplink.RestoreReleased(p.store, log))
-		}
-	}
-	if p.s.standalone {
-		p.must(p.store.SetWithoutReplicas())
-	}
-	p.orphans = uplink.NewOrphans(uplink.OrphansConfig{CursorsConfig: cursors, Cursors: p.cursors, Drain: p.drain, PeerDrain: p.drainOf})
-	p.must(p.orphans.Update(p.ctx))
-	return sink
-}
-
-// isSlow and drainOf stand in for gossip.
-func (p *process) isSlow(n metadata.NodeID) bool {
-	m, isMember := p.Image().Members[n]
-	return isMember && p.s.gatewayOf(m).hasSlowDisk.Load()
-}
-
-func (p *process) drainOf(n metadata.NodeID) (uplink string, stopped bool) {
-	m, isMember := p.Image().Members[n]
-	if !isMember {
-		return status.UplinkDown, false
-	}
-	g := p.s.gatewayOf(m)
-	p.s.mu.Lock()
-	defer p.s.mu.Unlock()
-	if g.process == nil || g.outages > 0 {
-		return status.UplinkDown, false
-	}
-	return status.UplinkUp, false
-}
-
-// run runs all components until the process stops.
-func (p *process) run() {
-	var parts sync.WaitGroup
-	for _, part := range p.parts {
-		parts.Go(func() { p.must(part(p.ctx)) })
-	}
-	parts.Wait()
-	p.ingest.Close()
-	_ = p.store.Close() // fails after a crash, because the disk has no power
-	close(p.done)
-}
-
-// follow registers the process and applies the site's metadata.
-func (p *process) follow(ctx context.Context) error {
-	changed, _ := p.Watch()
-	var node metadata.NodeID
-	var incarnation, storeIncarnation uint64
-	saved := metadata.NewImage()
-	for before := p.Image(); ctx.Err() == nil; {
-		p.receive(p.s.image())
-		image := p.Image()
-		if err := p.replicas.Apply(image); err != nil {
-			p.log.Warn("cannot open replica", "error", err)
-		} else if incarnation > 0 {
-			p.hasReplicas.Store(true)
-		}
-		p.cursors.UpdateReleased(before, image)
-		if image != before {
-			_ = uplink.SaveCursors(p.store, p.g.name, saved, image) // on error, the values are saved with a later commit
-			saved = image
-		}
-		before = image
-		m, r := image.Members[node], p.registration()
-		due := r.StoreIncarnation != storeIncarnation || m.Incarnation > incarnation || m.Incarnation == incarnation && m.Fenced
-		healthy := !p.store.Stats().Failed && !p.stopping.Load()
-		if due && healthy && image.Index > 0 {
-			if result, err := p.register(ctx, r); err == nil {
-				node, incarnation, storeIncarnation = result.Node, result.Incarnation, r.StoreIncarnation
-				continue
-			}
-		}
-		select {
-		case <-ctx.Done():
-		case <-changed:
-		case <-time.After(500 * time.Millisecond):
-		}
+	if p := g.process; p != nil && p.isOpen {
+		return p
 	}
 	return nil
 }
 
-func (p *process) registration() metadata.Register {
-	return metadata.Register{Name: p.g.name, Address: p.g.name, StoreID: p.storeID, StoreIncarnation: p.start*metadata.StartStep + uint64(p.store.Stats().Failures)}
+// serving returns the gateway's process, or nil unless it accepts clients.
+func (g *gateway) serving() *process {
+	if p := g.running(); p != nil && p.servers.AdmitsClients() {
+		return p
+	}
+	return nil
 }
 
-func (p *process) isRegisteredAs(m metadata.Member) bool {
-	r := p.registration()
-	return m.StoreID == r.StoreID && m.StoreIncarnation == r.StoreIncarnation
+// process is one run of [agent.Run]. It implements overlay.Host.
+type process struct {
+	overlay.Process
+	*nic
+	s      *site
+	g      *gateway
+	log    *slog.Logger
+	config configVariant
+	start  int // counts the gateway's processes
+
+	ctx                context.Context
+	terminate          context.CancelFunc // SIGTERM
+	hasStoppedReplicas bool
+	dead               chan struct{}
+
+	pause freeze // of all goroutines
+	stall freeze // of the disk
+
+	faultyFS        *vfstest.Faulty
+	duringSync      atomic.Pointer[func()] // called once, during the next flush
+	failedReads     atomic.Int64
+	unsyncedHeaders atomic.Int64              // segments whose first write awaits its flush
+	unwritableSince atomic.Pointer[time.Time] // the first failed write since this was last cleared
+
+	// The parts, as received by Tap.
+	isOpen   bool
+	store    *segstore.Store
+	site     *agentsite.Site
+	ingest   *ingest.Accumulator
+	table    *table.Table
+	sessions *table.Table
+	routes   *streams.Routes
+	downlink *downlink.Downlink
+	upstream *uplink.Upstream
+	servers  *servers.Servers
+	reporter *health.Reporter
 }
 
-func (p *process) register(ctx context.Context, r metadata.Register) (metadata.Result, error) {
-	if p.declares(p.s.stream.Name) {
-		r.Streams = []string{p.s.stream.Name}
+// boot starts a process on the gateway's disk, unless there is one, and waits until it has opened its parts.
+func (g *gateway) boot() {
+	if g.process == nil {
+		g.exec()
 	}
-	r.Unclean = len(p.lost) > 0
-	r.Unreplicated = agentsite.UnadoptedBacklog(p.store, p.Image())
-	result, err := p.proposeChecked(ctx, metadata.Change{Register: &r})
-	if err == nil && r.Unclean {
-		p.s.count("unclean starts")
-		if err = repair.MarkMissing(p.store, p.lost); err == nil {
-			p.lost, err = nil, p.store.ForgetUnclean()
-		}
+	for g.process != nil && g.running() == nil {
+		time.Sleep(time.Millisecond)
 	}
+}
+
+func (g *gateway) exec() {
+	s := g.s
+	if !g.hasPower() {
+		g.poweredAt = time.Now()
+	}
+	g.starts++
+	p := &process{nic: &nic{site: s, ip: g.ip}, s: s, g: g, config: s.config, start: g.starts, faultyFS: vfstest.NewFaulty(g.disk), dead: make(chan struct{})}
+	g.process = p
+	p.log = s.log.With("gateway", g.name)
+	p.ctx, p.terminate = context.WithCancel(context.Background())
+	p.Process = overlay.NewProcess(p)
+	p.Go(p.main)
+}
+
+func (p *process) main() {
+	time.Sleep(time.Microsecond) // the previous process has stopped by then
+	c, dir, err := p.loadConfig()
 	if err == nil {
-		_ = p.replicas.Registered(result.Node, result.Incarnation) // follow will call Apply again
+		err = agent.Run(p.ctx, c, dir, "0.10.0", p.log)
 	}
-	return result, err
+	p.log.Info("exits", "error", err)
+	if !p.crash(false) || p.ctx.Err() != nil { // a broken or stalled disk makes a stop unclean
+		return
+	}
+	if !errors.Is(err, hostprocess.ErrRestart) {
+		panic(fmt.Sprintf("gateway %s has failed: %v", p.g.name, err))
+	}
+	p.s.count("gateways that restarted themselves")
+	p.g.exec()
 }
 
-// crash crashes the gateway's process, if it is running.
-func (g *gateway) crash(isPowerCut bool) bool {
-	p := g.running()
-	return p != nil && p.crash(isPowerCut)
+// markOpen is called before the parts start.
+func (p *process) markOpen() {
+	s := p.s
+	p.isOpen = true
+	if len(s.fsyncLosses) > 0 {
+		go p.watchFsyncLosses()
+	}
+	lost := slices.DeleteFunc(replica.Unclean(p.store), func(id metadata.PartitionID) bool { return metadata.IsGatewayLocal(id.Stream) })
+	if len(lost) > 0 && s.intervals[ignoredFsync] == 0 && !s.hasCounted(bitRot) {
+		s.t.Errorf("gateway %s lost acknowledged records of %v, although its disk kept all synced writes", p.g.name, lost)
+	}
 }
 
-// crash stops the process abruptly: from now on, its goroutines can reach neither the disk nor the network. A
-// power cut may lose unsynced writes.
+// do calls f in the process, and reports whether it returned before the process died. A goroutine outside the process
+// could wait forever for one of its locks.
+func (p *process) do(f func()) bool {
+	done := make(chan struct{})
+	p.Go(func() {
+		f()
+		close(done)
+	})
+	select {
+	case <-done:
+		return true
+	case <-p.dead:
+		return false
+	}
+}
+
+// inspect is like do, but does not wait for a paused process.
+func (p *process) inspect(f func()) bool { return !p.pause.isActive() && p.do(f) }
+
+func (p *process) must(err error) {
+	if err != nil && p.g.process == p {
+		p.s.t.Errorf("gateway %s: %v", p.g.name, err)
+	}
+}
+
+// reach returns the process of a gateway, or nil if it would not respond to p now.
+func (p *process) reach(to *gateway) *process {
+	other := to.running()
+	if other == nil || p.g.process != p || !p.s.isLinked(p.g.ip, to.ip) {
+		return nil
+	}
+	if other.pause.isActive() || p.pause.isActive() {
+		return nil
+	}
+	return other
+}
+
+// shutDown sends SIGTERM, and cuts the power when the process has exited.
+func (g *gateway) shutDown() {
+	if p := g.process; p != nil {
+		p.Go(p.terminate)
+		<-p.dead
+		g.crash(true)
+	}
+}
+
+// crash kills the gateway's process, or cuts its power.
+func (g *gateway) crash(isPowerCut bool) {
+	switch {
+	case g.process != nil:
+		g.process.crash(isPowerCut)
+	case isPowerCut:
+		g.poweredAt = time.Time{}
+	}
+}
+
+// crash stops the process for good, and reports whether it was alive. A power cut may lose unsynced writes, and tells no peer.
 func (p *process) crash(isPowerCut bool) bool {
-	p.log.Info("dies", "power_cut", isPowerCut)
+	g := p.g
+	if g.process != p {
+		return false
+	}
+	g.process = nil
+	p.Stop()
 	tear := vfstest.Tear{Unsynced: vfstest.Kept}
 	if isPowerCut {
 		tear.Unsynced = vfstest.Mixed
+		g.poweredAt = time.Time{}
 	}
-	image, g := p.latestImage(), p.g
-	p.s.mu.Lock()
-	running := g.process == p
-	if running {
-		if isPowerCut && p.unsyncedHeaders.Load() > 0 {
-			p.s.counts[cutDuringRoll]++
-		}
-		g.disk.CutAfter(0)
-		g.process, g.disk, g.lastImage = nil, g.disk.Crash(p.s.rng.Uint64(), tear), image
+	p.nic.shutDown(isPowerCut)
+	if isPowerCut && p.unsyncedHeaders.Load() > 0 {
+		p.s.count(cutDuringRoll)
 	}
-	p.s.mu.Unlock()
-	p.stop()
-	p.closeUplinks()
-	return running
+	g.disk.CutAfter(0)
+	g.disk = g.disk.Crash(p.s.rng.Uint64(), tear)
+	p.log.Info("dies", "power_cut", isPowerCut)
+	close(p.dead)
+	return true
 }

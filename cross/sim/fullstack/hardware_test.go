@@ -3,7 +3,8 @@ package fullstack
 import (
 	"errors"
 	"math/rand/v2"
-	"net"
+	"os"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
@@ -13,17 +14,18 @@ import (
 
 	"cistern/cross/sim/overlay"
 	"cistern/segstore/vfs"
+	"cistern/segstore/vfs/vfstest"
 )
 
 // flushTimes has the longest flush of each kind of disk, from one with a protected cache to a worn SD card.
-var flushTimes = []time.Duration{0, 5 * time.Millisecond, 50 * time.Millisecond, 400 * time.Millisecond, 2 * time.Second}
+var flushTimes = []time.Duration{0, 5 * time.Millisecond, 50 * time.Millisecond, healthyFlushTime, 2 * time.Second}
+
+// healthyFlushTime is the longest flush that does not make a disk count as slow.
+const healthyFlushTime = 400 * time.Millisecond
 
 // randomFlushTimes returns the longest flush of each gateway's disk. Half of the sites have disks of one kind.
 func randomFlushTimes(r *rand.Rand, gateways int) []time.Duration {
 	times := make([]time.Duration, gateways)
-	if !overlay.IsActive() { // virtual time would stand still while a goroutine waits for a mutex that a flush holds
-		return times
-	}
 	isUniform := r.IntN(2) == 0
 	for i := range times {
 		times[i] = flushTimes[r.IntN(len(flushTimes))]
@@ -37,30 +39,23 @@ func randomFlushTimes(r *rand.Rand, gateways int) []time.Duration {
 // slowestCommit is how long the disks can delay a record: its leader and a follower each finish one flush and make another.
 func (o options) slowestCommit() time.Duration { return 4 * slices.Max(o.flushTimes) }
 
-// freeze blocks the callers of wait for a time. It ends by itself, because the goroutine that clears faults can be
-// among those that it blocks.
-type freeze struct {
-	since, until atomic.Int64 // Unix nanoseconds
-}
+// freeze is the latest period during which something stands still. It ends by itself, because the goroutine that clears
+// faults can be among those that it blocks.
+type freeze struct{ span }
 
 // begin starts or prolongs the freeze, and returns a function that waits for its end.
 func (f *freeze) begin(d time.Duration) func() {
-	if !overlay.IsActive() { // as for a slow flush
-		return nil
-	}
 	if !f.isActive() {
-		f.since.Store(time.Now().UnixNano())
+		f.from = time.Now()
 	}
 	end := time.Now().Add(d)
-	f.until.Store(max(f.until.Load(), end.UnixNano()))
+	if end.After(f.to) {
+		f.to = end
+	}
 	return func() { time.Sleep(time.Until(end)) }
 }
 
-func (f *freeze) latest() span {
-	return span{time.Unix(0, f.since.Load()), time.Unix(0, f.until.Load())}
-}
-
-func (f *freeze) remaining() time.Duration { return time.Until(f.latest().to) }
+func (f *freeze) remaining() time.Duration { return time.Until(f.to) }
 
 func (f *freeze) isActive() bool { return f.remaining() > 0 }
 
@@ -79,62 +74,41 @@ func (s *site) stallDisk(g *gateway, d time.Duration) func() {
 	return p.stall.begin(d)
 }
 
-// pause stands in for SIGSTOP or swapping. Nothing enters or leaves the process, and its connections stay open. What it
-// was about to send or receive arrives afterward. Unlike in a real pause, its timers keep running.
+// pause stops a process, as SIGSTOP or swapping does. Its connections stay open.
 func (s *site) pause(g *gateway, d time.Duration) func() {
 	p := g.running()
 	if p == nil {
 		return nil
 	}
+	p.Stop()
+	time.AfterFunc(d, func() {
+		if g.process == p && !p.pause.isActive() {
+			p.Continue()
+		}
+	})
 	return p.pause.begin(d)
-}
-
-// pausableConn is a process's end of a connection.
-type pausableConn struct {
-	net.Conn
-	p *process
-}
-
-func (c pausableConn) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
-	c.p.pause.wait()
-	return n, err
-}
-
-func (c pausableConn) Write(b []byte) (int, error) {
-	c.p.pause.wait()
-	return c.Conn.Write(b)
-}
-
-// Close takes effect after the writes that a pause has delayed.
-func (c pausableConn) Close() error {
-	if c.p.pause.isActive() {
-		time.AfterFunc(c.p.pause.remaining()+time.Microsecond, func() { c.Close() })
-		return nil
-	}
-	return c.Conn.Close()
 }
 
 // setClockWrong steps a gateway's wall clock, by up to a minute, two days or ten years. The clock stays wrong.
 func (s *site) setClockWrong(g *gateway, _ time.Duration) func() {
 	limits := []time.Duration{time.Minute, 48 * time.Hour, 10 * 365 * 24 * time.Hour}
 	limit := limits[s.pick(len(limits))]
-	g.clockError.Store(int64(s.upTo(2*limit) - limit))
+	g.clockError = s.upTo(2*limit) - limit
 	return func() {}
 }
 
-// wallClock returns what the gateway takes for the time.
-func (g *gateway) wallClock() time.Time { return time.Now().Add(time.Duration(g.clockError.Load())) }
+// ClockError implements overlay.Host.
+func (p *process) ClockError() time.Duration { return p.g.clockError }
 
-// steadyClock returns a wall clock that keeps its present error. It is for components that also subtract its readings,
-// which in a real process have a monotonic part.
-func (g *gateway) steadyClock() func() time.Time {
-	offset := time.Duration(g.clockError.Load())
-	return func() time.Time { return time.Now().Add(offset) }
+// newJournalDisk returns a disk with an empty overlay.Dir.
+func newJournalDisk() *vfstest.PowerCut {
+	disk := vfstest.NewPowerCut()
+	_ = disk.MkdirAll(overlay.Dir) // fails only without power
+	return disk.Crash(0, vfstest.Tear{Unsynced: vfstest.Kept})
 }
 
-// flush takes as long as a flush of the process's disk. Booting takes no time.
-func (p *process) flush() {
+// Flush implements overlay.Host. It takes as long as a flush of the process's disk. Opening the parts takes no time.
+func (p *process) Flush() {
 	if p.g.running() != p {
 		return
 	}
@@ -142,7 +116,6 @@ func (p *process) flush() {
 		time.Sleep(p.s.upTo(p.g.flushTime))
 	}
 	p.stall.wait()
-	p.pause.wait()
 }
 
 // slowFS is a file system whose flushes take time, and call process.duringSync. It counts failed reads.
@@ -169,8 +142,13 @@ func (w slowFS) OpenRead(name string) (vfs.File, error) {
 	return slowFile{f, w.p}, err
 }
 
+// MkdirAll also creates the real directory, for the files that are not part of the journal.
+func (w slowFS) MkdirAll(dir string) error {
+	return errors.Join(w.FS.MkdirAll(dir), w.FS.SyncDir(filepath.Dir(dir)), w.FS.SyncDir(overlay.Dir), os.MkdirAll(dir, 0o700))
+}
+
 func (w slowFS) SyncDir(dir string) error {
-	w.p.flush()
+	w.p.Flush()
 	return w.FS.SyncDir(dir)
 }
 
@@ -196,7 +174,7 @@ func (f slowFile) WriteAt(b []byte, offset int64) (int, error) {
 }
 
 func (f slowFile) Sync() error {
-	f.p.flush()
+	f.p.Flush()
 	if do := f.p.duringSync.Swap(nil); do != nil {
 		runtime.Gosched() // give followers a chance to fetch the commit
 		(*do)()

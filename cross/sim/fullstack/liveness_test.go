@@ -2,6 +2,7 @@ package fullstack
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -16,7 +17,7 @@ import (
 
 // Time limits for a site that has permanently lost a minority of its gateways.
 const (
-	ackWithin = 40 * time.Second // from when the remaining gateways start; a stalled leader is avoided for stallDuration
+	ackWithin = 40 * time.Second // from when the remaining gateways start
 	// maxAckLatency bounds the latency of an acknowledgment while another partition is stuck. It covers a commit
 	// window, ingest's wait for a late partition, and the slowest round trip to the leader and its followers.
 	maxAckLatency = time.Second
@@ -64,7 +65,7 @@ func (s *site) checkLiveness(ctx context.Context) {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	if s.hasStrictStream {
-		s.running.Go(func() { s.publishStrict(ctx, live) })
+		go s.publishStrict(ctx, live)
 	}
 	time.Sleep(lastRequestsWithin)
 	due := slices.DeleteFunc(s.partitions(), func(id metadata.PartitionID) bool { return !s.mustSurvive(id, dead, time.Now()) })
@@ -85,19 +86,15 @@ func (s *site) checkLiveness(ctx context.Context) {
 	if err != nil {
 		s.t.Errorf("%v are dead: %v; %+v", dead, err, s.image().Streams[s.stream.Name].Partitions)
 		for _, g := range live {
-			for _, v := range g.running().replicas.Views() {
+			for _, v := range g.running().site.Replicas.Views() {
 				s.log.Info("replica after a failed check", "gateway", g.name, "view", fmt.Sprintf("%+v", v))
 			}
 		}
 	}
 }
 
-func (g *gateway) String() string { return g.name }
-
 func (s *site) shuffled() []*gateway {
 	all := slices.Clone(s.gateways)
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	s.rng.Shuffle(len(all), func(i, k int) { all[i], all[k] = all[k], all[i] })
 	return all
 }
@@ -152,7 +149,7 @@ func (s *site) awaitsRepair(id metadata.PartitionID, dead []*gateway) bool {
 	blocks := func(r repair.Status) bool {
 		return r.Partition == id && blocksAcks(r, p.ISR, s.stream.MinInsync, isDead)
 	}
-	return leader != nil && slices.ContainsFunc(leader.replicas.Repairer().Pending(), blocks) && s.accept(followerAwaitsRepair)
+	return leader != nil && slices.ContainsFunc(leader.site.Replicas.Repairer().Pending(), blocks) && s.accept(followerAwaitsRepair)
 }
 
 // blocksAcks reports whether a leader that needs a follower has none in sync, and its repair waits for dead gateways only.
@@ -171,13 +168,17 @@ func (s *site) probe(gateways []*gateway, partitions []metadata.PartitionID, wit
 			for {
 				p, done := g.running(), make(completion, 1)
 				r, n := s.ledger.add(fmt.Sprint("probe at ", g.name), id)
-				if err := p.ingest.Append(p.ctx, id, r, done, 0); err != nil {
-					done <- err
-				}
+				p.Go(func() {
+					if !p.servers.AdmitsClients() {
+						done <- errors.New("it admits no clients")
+					} else if err := p.ingest.Append(p.ctx, id, r, done, 0); err != nil {
+						done <- err
+					}
+				})
 				select {
 				case err = <-done:
 				case <-limit:
-					return nil, fmt.Errorf("gateway %s acknowledged nothing for %s within %s: %v, %+v", g.name, id, within, err, p.forward.Status().Partitions)
+					return nil, fmt.Errorf("gateway %s acknowledged nothing for %s within %s: %v, %+v", g.name, id, within, err, p.site.Forward.Status().Partitions)
 				}
 				if err == nil {
 					p.recordAck(n, metadata.AcksNone)
@@ -232,10 +233,10 @@ func (s *site) isAnyStored(records []int) bool {
 // publishStrict publishes to all partitions of the strict stream until ctx is canceled.
 func (s *site) publishStrict(ctx context.Context, gateways []*gateway) {
 	for n := 0; retry.Sleep(ctx, s.upTo(200*time.Millisecond)) == nil; n++ {
-		if p := gateways[s.pick(len(gateways))].running(); p != nil {
+		gateways[s.pick(len(gateways))].serve(func(p *process) {
 			id := metadata.PartitionID{Stream: strictStream, Partition: int32(s.pick(len(s.gateways)))}
-			_ = p.ingest.Append(ctx, id, &batch.Record{Value: []byte(strconv.Itoa(n))}, nil, 0) // may fail because the buffer is full
-		}
+			_ = p.ingest.Append(p.ctx, id, &batch.Record{Value: []byte(strconv.Itoa(n))}, nil, 0) // may fail because the buffer is full
+		})
 	}
 }
 
@@ -263,30 +264,10 @@ func (s *site) checkAckLatency(gateways []*gateway, partitions []metadata.Partit
 	return nil
 }
 
-// shutDownAll stops all gateways cleanly, in random order. Their next start begins a new cluster generation.
+// shutDownAll stops all gateways cleanly, in random order.
 func (s *site) shutDownAll() {
 	for _, g := range s.shuffled() {
 		g.shutDown()
 		time.Sleep(s.upTo(2 * time.Second))
 	}
-	s.beginGeneration()
-}
-
-// shutDown stops the gateway's process as the agent does: it commits, hands over its partitions, and closes
-// its journal.
-func (g *gateway) shutDown() {
-	p := g.running()
-	if p == nil {
-		return
-	}
-	p.log.Info("stops")
-	p.stopping.Store(true)
-	p.ingest.Close()
-	isOnlyVoter := slices.Equal(g.s.voters(), []*gateway{g})
-	if node, incarnation := p.replicas.Self(); incarnation > 0 && p.hasQuorum() && !isOnlyVoter {
-		_, _ = p.Propose(p.ctx, metadata.Change{Fence: &metadata.Fence{Node: node, Incarnation: incarnation}}) // as in agent/site
-	}
-	p.stop()
-	<-p.done
-	p.crash(true)
 }

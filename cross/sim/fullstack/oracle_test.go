@@ -1,13 +1,13 @@
 package fullstack
 
 import (
-	"context"
 	"log/slog"
 	"math/rand/v2"
 	"testing"
 	"time"
 
 	"cistern/bridge/downlink"
+	"cistern/cross/sim/overlay"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/replica/repair"
@@ -197,14 +197,12 @@ func TestStoppedReplicaIsOutOfReach(t *testing.T) {
 	s := &site{}
 	s.quorum.image = &metadata.Image{Members: map[metadata.NodeID]metadata.Member{}}
 	for n, name := range []string{"A", "B", "C"} {
-		g := newGateway(s, name, 0)
-		g.process = &process{s: s, g: g}
-		g.process.ctx, g.process.stop = context.WithCancel(t.Context())
-		g.process.stopping.Store(n != reader)
+		g := newGateway(s, n)
+		g.poweredAt = time.Now()
+		g.process = &process{s: s, g: g, isOpen: true, hasStoppedReplicas: n == stopped}
 		s.gateways = append(s.gateways, g)
 		s.quorum.image.Members[metadata.NodeID(n)] = metadata.Member{Name: name}
 	}
-	s.gateways[stopped].process.stop()
 	for name, test := range map[string]struct {
 		from int
 		isr  []metadata.NodeID
@@ -271,8 +269,8 @@ func TestTornRollExcusesOnlyUnsyncedHeaders(t *testing.T) {
 		"a kill during the first write":      {0, false, false, false},
 	} {
 		s := &site{t: t, options: options{standalone: true}, counts: map[string]int{}, rng: rand.New(rand.NewPCG(1, 1))}
-		g := newGateway(s, "A", 0)
-		p := &process{s: s, g: g, ctx: t.Context(), stop: func() {}, log: slog.New(slog.DiscardHandler), image: g.lastImage, lastStop: g.lastImage}
+		g := newGateway(s, 0)
+		p := &process{Process: noGoroutines{}, nic: &nic{site: s}, s: s, g: g, log: slog.New(slog.DiscardHandler), dead: make(chan struct{})}
 		g.process = p
 		_, err := g.disk.Create("0.seg")
 		p.must(err)
@@ -289,3 +287,7 @@ func TestTornRollExcusesOnlyUnsyncedHeaders(t *testing.T) {
 		}
 	}
 }
+
+type noGoroutines struct{ overlay.Process }
+
+func (noGoroutines) Stop() {}

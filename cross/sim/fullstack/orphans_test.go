@@ -1,7 +1,6 @@
 package fullstack
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -12,10 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/gossip/metadata"
-	"cistern/segstore"
-	"cistern/segstore/ingest"
 	"cistern/segstore/ingest/ingesttest"
-	"cistern/segstore/replica"
 )
 
 const (
@@ -23,29 +19,22 @@ const (
 	backlogReplicated = "backlogs from before the site that were replicated before the faults"
 )
 
-// seedBacklog gives a gateway that has not started yet an orphaned log of acknowledged records, as if it had
-// been running standalone.
+// seedBacklog runs a gateway as a standalone one, until it has acknowledged some records.
 func (g *gateway) seedBacklog() {
 	s := g.s
-	store, err := segstore.Open(segstore.Config{Dir: "store", FS: g.disk, MaxBytes: s.diskBytes, SegmentBytes: s.segmentBytes()})
-	if err == nil {
-		err = store.PutStream(s.stream)
-	}
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	records := ingest.New(ingest.Config{Store: store, Logger: s.log})
+	s.config.standalone = true
+	g.boot()
+	s.config.standalone = false
+	s.await("the standalone gateway", func() bool { return g.serving() != nil })
 	for range 1 + s.pick(20) {
-		id := s.anyPartition()
-		r, n := s.ledger.add(standaloneOrigin+g.name, id)
-		err = cmp.Or(err, ingesttest.Append(s.t.Context(), records, id, *r))
-		s.ledger.records[n].acked, s.ledger.records[n].to = true, time.Now()
+		g.serve(func(p *process) {
+			id := s.anyPartition()
+			r, n := s.ledger.add(standaloneOrigin+g.name, id)
+			p.must(ingesttest.Append(p.ctx, p.ingest, id, *r))
+			s.recordAck(n, metadata.AcksAll)
+		})
 	}
-	records.Close()
-	_, orphanErr := replica.FreeStreamName(store, s.stream.Name)
-	if err = cmp.Or(err, orphanErr, store.Close()); err != nil {
-		s.t.Fatal(err)
-	}
+	g.shutDown()
 	s.count("backlogs from before the site")
 }
 
@@ -54,17 +43,15 @@ func (g *gateway) seedBacklog() {
 // replicated or kills the gateway while the backlog is being adopted.
 func (s *site) joinWithBacklog() (next func()) {
 	g := s.gateways[len(s.gateways)-1]
-	g.seedBacklog()
 	endOutage, endOwnOutage := s.cutUplinks(s.gateways[:len(s.gateways)-1]...), s.cutUplinks(g)
+	g.seedBacklog()
 	return func() {
 		if s.pick(2) == 0 {
 			time.Sleep(s.upTo(time.Second))
 			g.crash(true)
 			g.boot()
 		} else {
-			for !s.isBacklogReplicated() {
-				time.Sleep(faultStep)
-			}
+			s.await("copies of the backlog", s.isBacklogReplicated)
 			s.count(backlogReplicated)
 		}
 		outage := s.upTo(s.faultTime / 2)
@@ -76,7 +63,7 @@ func (s *site) joinWithBacklog() (next func()) {
 func (s *site) isBacklogReplicated() bool {
 	for name, stream := range s.image().Streams {
 		lacksCopies := func(p metadata.PartitionState) bool { return len(p.ISR) < s.stream.Replicas }
-		if metadata.IsAdopted(name) {
+		if metadata.IsAdopted(name) && metadata.Origin(name) == s.stream.Name {
 			return !slices.ContainsFunc(stream.Partitions, lacksCopies)
 		}
 	}
@@ -91,7 +78,7 @@ func (s *site) hasUnknownOrphan(g *gateway) bool {
 }
 
 // checkBacklogFirst checks that a replicated backlog that predates the site arrives upstream before the
-// site's own records. The caller must hold the ledger's lock.
+// site's own records.
 func (s *site) checkBacklogFirst(arrived []*kgo.Record) {
 	if !s.hasCounted(backlogReplicated) {
 		return
@@ -126,7 +113,7 @@ func (s *site) leftoverOrphansErr() error {
 				s.count("checks at which an adopted stream awaits its retention time")
 				continue
 			}
-			retained = retained || state != nil && log.StartOffset() < log.EndOffset()
+			retained = retained || (state != nil && log.StartOffset() < log.EndOffset())
 			errs = append(errs, fmt.Errorf("gateway %s still has %s, from offset %d to %d; the site has %+v", g.name, id, log.StartOffset(), log.EndOffset(), state))
 		}
 	}

@@ -2,19 +2,19 @@ package fullstack
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
 	"os"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
+	"cistern/cross/sim/overlay"
 	"cistern/gossip/metadata"
-	"cistern/segstore/table"
+	"cistern/gossip/transport/sitekey"
 )
 
 const tableName = "values"
@@ -40,7 +40,6 @@ func randomOptions(seed uint64) options {
 	r := rand.New(rand.NewPCG(seed, 0x5ea3))
 	ms := func(low, high int) time.Duration { return time.Duration(low+r.IntN(high-low+1)) * time.Millisecond }
 	c := metadata.DefaultStreamConfig(fmt.Sprint("seed-", seed)) // so that a failed assertion, which names the stream, reveals the seed
-	c.Codec = metadata.CodecNone                                 // encoders are pooled and can't be shared between synctest bubbles
 	c.Partitions, c.Replicas, c.MinInsync = 1+r.Int32N(2), 3, 2
 	c.CommitWindow, c.RetentionTime = ms(0, 40), ms(1000, 20000)
 	o := options{gateways: 3 + r.IntN(2), diskBytes: 64 << 20, delay: ms(1, 60), faultTime: ms(15000, 30000), intervals: map[string]time.Duration{}}
@@ -103,38 +102,62 @@ func forcedFaults() []string {
 	return strings.FieldsFunc(os.Getenv("CISTERN_SIM_FAULT"), func(r rune) bool { return r == ',' })
 }
 
-// site is the state of one run.
+// site is the state of one run. The overlay switches goroutines only when one blocks or locks a mutex, so it needs no locks.
 type site struct {
 	options
 	t        *testing.T
+	tester   overlay.Process // everything but the gateways
+	nic      *nic            // the tester's
+	network  network
 	gateways []*gateway
 	quorum   quorum
 	upstream *kafkaUpstream
 	ledger   ledger
 	traffic  traffic
 	log      *slog.Logger
-	logTimes atomic.Uint32  // the sum of its lines' times in nanoseconds, since they show only milliseconds
-	running  sync.WaitGroup // all goroutines that close waits for
+	logTimes time.Duration // the sum of its lines' times, since they show only milliseconds
 
-	// isSettling makes the gateways stop reporting their disks as slow. That keeps a replica out of the ISR by design, but the
-	// last checks need all of them.
-	isSettling atomic.Bool
-
-	mu          sync.Mutex // guards the fields below and those of the gateways
 	rng         *rand.Rand
 	counts      map[string]int
-	config      streamConfig // for processes that start from now on
+	config      configVariant // for processes that start from now on
 	fsyncLosses []*fsyncLoss
 }
 
-// run simulates one seed.
-func run(t *testing.T, seed uint64) *site {
-	s := &site{options: randomOptions(seed), t: t, rng: rand.New(rand.NewPCG(seed, 0x51a7e)), counts: map[string]int{}}
-	s.log = slog.New(slog.NewTextHandler(s, nil))
-	ctx, stop := context.WithCancel(t.Context())
-	defer s.close(stop)
-	s.form(ctx)
+// testerHost implements overlay.Host.
+type testerHost struct{ *nic }
 
+func (testerHost) ClockError() time.Duration { return 0 }
+func (testerHost) Flush()                    {}
+func (testerHost) Tap(...any)                {}
+
+// simulate runs one seed. It leaves all goroutines behind.
+func simulate(t *testing.T, seed uint64) *site {
+	s := &site{options: randomOptions(seed), t: t, rng: rand.New(rand.NewPCG(seed, 0x51a7e)), counts: map[string]int{}}
+	s.log = slog.New(slog.NewTextHandler(s, &slog.HandlerOptions{ReplaceAttr: withTrueTime}))
+	s.network.bound = map[endpoint]*socket{}
+	s.nic = &nic{site: s, ip: testerIP}
+	s.tester = overlay.NewProcess(testerHost{s.nic})
+	done := make(chan struct{})
+	s.tester.Go(func() {
+		defer close(done)
+		s.run(context.Background(), seed)
+	})
+	select {
+	case <-done:
+	case <-time.After(maxRunTime):
+		t.Errorf("the run has not ended after %s", maxRunTime)
+	}
+	if t.Failed() {
+		t.Log(s.describe())
+	}
+	return s
+}
+
+// maxRunTime is in virtual time. The garbage collector is off, so an endless run would use up the host's memory.
+const maxRunTime = 40 * time.Minute
+
+func (s *site) run(ctx context.Context, seed uint64) {
+	s.form()
 	clients, stopClients := context.WithCancel(ctx)
 	s.startClients(clients)
 	if s.hasCommands {
@@ -148,11 +171,13 @@ func run(t *testing.T, seed uint64) *site {
 		s.gateways[0].crash(false) // its cache of blocks would hide the damage from checkReplicas
 	}
 	s.repair()
-	s.isSettling.Store(true)
+	for _, g := range s.gateways {
+		g.flushTime = min(g.flushTime, healthyFlushTime) // a slow disk stays out of the ISR by design, but the last checks need all replicas
+	}
 	stopClients()
 	if err := s.settle(); err != nil {
-		t.Errorf("%s after the last repair: %v", s.settleWithin, err)
-		return s
+		s.t.Errorf("%s after the last repair: %v", s.settleWithin, err)
+		return
 	}
 	s.checkReplicas()
 	s.check()
@@ -160,101 +185,79 @@ func run(t *testing.T, seed uint64) *site {
 	s.checkCommandsWork()
 	s.checkCommands()
 	s.checkRetired()
-	return s
 }
 
-// form starts the upstream and the gateways, and creates the streams.
-func (s *site) form(ctx context.Context) {
+// form starts the upstream and the gateways, and waits until they serve clients.
+func (s *site) form() {
 	s.upstream = newUpstream(s)
 	s.quorum.image = metadata.NewImage()
-	s.commit(metadata.Change{Form: &metadata.Form{Site: s.stream.Name}})
-	for n := range s.options.gateways {
-		s.gateways = append(s.gateways, newGateway(s, string(rune('A'+n)), s.flushTimes[n]))
-		if s.intervals[wrongClock] > 0 {
-			s.setClockWrong(s.gateways[n], 0)
+	s.config.standalone = s.standalone
+	key, err := sitekey.Generate()
+	if err := errors.Join(err, key.Save(keyFile)); err != nil {
+		s.t.Fatal(err)
+	}
+	for n, flushTime := range s.flushTimes {
+		g := newGateway(s, n)
+		g.flushTime = flushTime
+		if s.intervals[wrongClock] > 0 || (s.hasCommands && n > 0) {
+			s.setClockWrong(g, 0)
 		}
+		s.gateways = append(s.gateways, g)
 	}
 	afterStart := func() {}
 	if s.hasBacklog {
 		afterStart = s.joinWithBacklog()
 	}
-	for _, g := range s.gateways {
-		g.boot()
-	}
-	if s.standalone {
-		return
-	}
-	s.running.Go(func() { s.control(ctx) })
-	for len(s.image().Members) < len(s.gateways) {
-		time.Sleep(10 * time.Millisecond)
-	}
-	for _, c := range s.streams() {
-		if r := s.commit(metadata.Change{PutStream: &metadata.PutStream{Config: c}}); r.Err() != nil {
-			s.t.Fatal(r.Err())
-		}
-	}
+	s.repair()
+	s.await("the streams", func() bool { return s.image().Streams[s.stream.Name] != nil })
 	afterStart()
+	for _, g := range s.gateways {
+		s.await("gateway "+g.name, func() bool { return g.serving() != nil })
+	}
 	time.Sleep(3 * time.Second)
 }
 
-func (s *site) streams() []metadata.StreamConfig {
-	streams := []metadata.StreamConfig{s.stream, table.Stream(tableName)}
-	if s.hasCommands {
-		streams = append(streams, s.commandStreams()...)
+// await waits for something that must happen while there are no faults.
+func (s *site) await(what string, isDone func() bool) {
+	for start := time.Now(); !isDone(); time.Sleep(faultStep) {
+		if time.Since(start) > s.settleWithin {
+			s.t.Fatalf("still waiting for %s after %s without a fault", what, s.settleWithin)
+		}
 	}
-	if s.hasStrictStream {
-		streams = append(streams, s.strictConfig())
-	}
-	for i := range streams {
-		streams[i].Codec = metadata.CodecNone
-	}
-	return streams
 }
 
-// close stops all goroutines.
-func (s *site) close(stop context.CancelFunc) {
-	stop()
-	for _, g := range s.gateways {
-		g.crash(false)
+// trueTime removes the error of the clock that t was read from.
+func trueTime(t time.Time) time.Time { return overlay.Epoch.Add(t.Sub(overlay.Epoch)) }
+
+func withTrueTime(_ []string, a slog.Attr) slog.Attr {
+	if a.Key == slog.TimeKey && a.Value.Kind() == slog.KindTime {
+		return slog.String(a.Key, formatClock(time.Now()))
 	}
-	s.running.Wait()
-	s.upstream.cluster.Close()
-	time.Sleep(time.Minute) // let requests in flight arrive or time out
-	if s.t.Failed() {
-		s.t.Log(s.options.describe())
-	}
+	return a
 }
 
 // Write prints a line of the gateways' logs at once, so that a panic loses none.
 func (s *site) Write(line []byte) (int, error) {
-	s.logTimes.Add(uint32(time.Now().UnixNano()))
+	s.logTimes += time.Since(overlay.Epoch)
 	print(string(line)) // unlike os.Stderr, this does not involve the scheduler
 	return len(line), nil
 }
 
 func (s *site) count(event string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	s.counts[event]++
 }
 
 func (s *site) hasCounted(event string) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	return s.counts[event] > 0
 }
 
 // pick returns a random number in [0, n).
 func (s *site) pick(n int) int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	return s.rng.IntN(n)
 }
 
 // upTo returns a random duration in (0, d].
 func (s *site) upTo(d time.Duration) time.Duration {
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	return 1 + time.Duration(s.rng.Int64N(int64(d)))
 }
 

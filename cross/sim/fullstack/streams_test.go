@@ -1,37 +1,21 @@
 package fullstack
 
 import (
-	"context"
 	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/agent/uplink"
-	"cistern/gossip/base/retry"
-	"cistern/segstore"
 )
 
 // otherTopic is where the main stream is redirected to.
 const otherTopic = "other"
 
-// streamConfig is what a process's config says about the main stream.
-type streamConfig struct{ redirected, removed bool }
-
-func (p *process) declares(stream string) bool { return stream != p.s.stream.Name || !p.config.removed }
-
-func (p *process) topicOf(stream string) string {
-	if stream == p.s.stream.Name && p.config.redirected {
-		return otherTopic
-	}
-	return ""
-}
-
-func (p *process) retire(ctx context.Context) error {
-	for retry.Sleep(ctx, 5*time.Second) == nil {
-		p.retirer.Poll((*segstore.Log).HighWatermark)
-	}
-	return nil
+// configVariant has the parts of a gateway's config that change during a run.
+type configVariant struct {
+	standalone          bool
+	redirected, removed bool // the main stream
 }
 
 // readStream returns the upstream records of the main stream, topic by topic.
@@ -45,23 +29,21 @@ func (s *site) readStream() []*kgo.Record {
 
 // changeTopic redirects the main stream, or changes it back.
 func (s *site) changeTopic(*gateway, time.Duration) func() {
-	return s.rollOut(func(c *streamConfig) { c.redirected = !c.redirected })
+	return s.rollOut(func(c *configVariant) { c.redirected = !c.redirected })
 }
 
 // removeStream removes the main stream from the config, or declares it again. The clients keep writing to it,
 // as a gateway with an older config would.
 func (s *site) removeStream(*gateway, time.Duration) func() {
-	return s.rollOut(func(c *streamConfig) { c.removed = !c.removed })
+	return s.rollOut(func(c *configVariant) { c.removed = !c.removed })
 }
 
 // rollOut changes the config, and restarts the running gateways one after another, some of them by a power cut.
-func (s *site) rollOut(change func(*streamConfig)) func() {
+func (s *site) rollOut(change func(*configVariant)) func() {
 	if s.intervals[upstreamLost] > 0 { // a topic that is no longer in use is not refilled
 		return nil
 	}
-	s.mu.Lock()
 	change(&s.config)
-	s.mu.Unlock()
 	for _, g := range s.shuffled() {
 		switch {
 		case g.running() == nil:
@@ -100,7 +82,7 @@ func (s *site) checkRetired() {
 func (s *site) notRetiredErr() error {
 	for _, g := range s.gateways {
 		p := g.running()
-		if !p.retirer.IsRetired(s.stream.Name) {
+		if !p.upstream.Retirer.IsRetired(s.stream.Name) {
 			return fmt.Errorf("gateway %s has not retired the stream", g.name)
 		}
 		for _, id := range s.partitions() {

@@ -10,13 +10,8 @@ import (
 	"time"
 
 	"cistern/agent/api"
-	"cistern/agent/config"
 	"cistern/agent/fleet"
 	"cistern/agent/health/digest"
-	"cistern/agent/health/warn"
-	agentsite "cistern/agent/site"
-	"cistern/agent/uplink"
-	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -24,11 +19,10 @@ import (
 var saysUnavailable = regexp.MustCompile(`messages? (is|are|may be) unavailable\.`)
 
 // checkSummary compares one gateway's health summary with the records on the disks of all running gateways.
-// The health checks start fresh each time, so the summary cannot rely on warnings that have a grace period.
 func (s *site) checkSummary() {
 	synctest.Wait()
 	observer := s.anyGateway().running()
-	if s.standalone { // the document method only describes sites
+	if s.standalone {
 		return
 	}
 	if observer == nil || observer.pause.isActive() || s.stream.Acks != metadata.AcksAll { // weaker acks don't guarantee any copies
@@ -36,12 +30,21 @@ func (s *site) checkSummary() {
 	}
 	began := time.Now()
 	own := observer.document()
+	if !observer.knowsWhoIsUp(own) {
+		s.count("summaries not checked because gossip lags")
+		return
+	}
 	var others []*api.Document
 	counted := digest.Durability(own)
 	for _, g := range s.gateways {
 		if p := observer.reach(g); p != nil && p != observer {
-			others = append(others, p.document())
-			counted.Merge(digest.Durability(others[len(others)-1]))
+			d := p.document()
+			if !p.knowsWhoIsUp(d) {
+				s.count("summaries not checked because gossip lags")
+				return
+			}
+			others = append(others, d)
+			counted.Merge(digest.Durability(d))
 		}
 	}
 	summary := fleet.SiteView(own, others).Summary.Text
@@ -62,7 +65,7 @@ func (s *site) checkSummary() {
 	admitsWorse := saysUnavailable.MatchString(summary) || strings.Contains(summary, "be lost")
 	hidesOneCopy := s.stream.Replicas > 1 && int64(len(byCopies[1])) > counted.OneCopy
 	seesAll = seesAll && own.Site.Formed // with a new disk and no metadata yet, it only says that the site is forming
-	claimsAll := saysAllThere || seesAll && !admitsWorse
+	claimsAll := saysAllThere || (seesAll && !admitsWorse)
 	switch {
 	case saysSafe && fewest < s.stream.Replicas, claimsAll && fewest == 0:
 		s.t.Errorf("gateway %s says %q, but the records %v have %d copies", observer.g.name, summary, byCopies[fewest], fewest)
@@ -83,16 +86,16 @@ func (s *site) checkSummary() {
 // checkGreen is the reverse of checkSummary: once the site has settled and all acknowledged records are upstream, no
 // gateway has a warning.
 func (s *site) checkGreen() {
-	if s.standalone || s.stream.Acks != metadata.AcksAll || !s.hasDeliveredAll() {
+	if s.stream.Acks != metadata.AcksAll || !s.hasDeliveredAll() {
 		return
 	}
 	var alarms []api.ActiveWarning
-	for range 15 {
+	for range 30 {
 		if alarms = s.alarms(); len(alarms) == 0 {
 			s.count("sites that returned to green")
 			return
 		}
-		time.Sleep(time.Second)
+		time.Sleep(5 * time.Second)
 	}
 	s.t.Errorf("all records are upstream, but the site warns: %+v", alarms)
 }
@@ -102,8 +105,6 @@ func (s *site) hasDeliveredAll() bool {
 	for _, r := range s.readStream() {
 		arrived[indexOf(r.Value)] = true
 	}
-	s.ledger.mu.Lock()
-	defer s.ledger.mu.Unlock()
 	for n, r := range s.ledger.records {
 		if r.acked && !arrived[n] {
 			return false
@@ -112,44 +113,35 @@ func (s *site) hasDeliveredAll() bool {
 	return true
 }
 
-// alarms returns the warnings of all gateways, including those that are still in their grace period.
+// alarms returns the warnings of all gateways.
 func (s *site) alarms() (all []api.ActiveWarning) {
 	for _, g := range s.gateways {
 		p := g.running()
 		if p == nil {
 			continue
 		}
-		facts := &warn.Facts{Document: p.document()}
-		for _, l := range p.store.Losses() {
-			facts.Storage.Lost = append(facts.Storage.Lost, api.Loss(l))
-		}
-		var health warn.Health
-		health.Update(facts)
-		health.Now = func() time.Time { return time.Now().Add(api.ElectionGrace) }
-		all = append(all, health.Update(facts)...)
+		all = append(all, p.document().Health...)
 	}
 	return slices.DeleteFunc(all, func(w api.ActiveWarning) bool { return w.Severity == api.Info })
 }
 
 // countCopies returns, for each acknowledged record, the number of running gateways that have it. seesAll
-// reports whether the observer can reach all running gateways. ok is false if a disk is currently unreadable.
+// reports whether the observer can reach all running gateways. ok is false if a disk is unreadable, or a process paused.
 func (s *site) countCopies(observer *process) (copies map[int]int, seesAll, ok bool) {
 	copies, seesAll = map[int]int{}, true
-	s.ledger.mu.Lock()
 	for n, r := range s.ledger.records {
 		if r.acked {
 			copies[n] = 0
 		}
 	}
-	s.ledger.mu.Unlock()
 	for _, g := range s.gateways {
 		p := g.running()
 		if p == nil {
 			continue
 		}
 		seesAll = seesAll && observer.reach(g) != nil
-		stored, ok := p.storedRecords()
-		if !ok {
+		var stored map[int]bool
+		if !p.inspect(func() { stored, ok = p.storedRecords() }) || !ok {
 			return nil, false, false
 		}
 		for n := range stored {
@@ -195,58 +187,23 @@ func (s *site) undrained(copies map[int]int) map[int]int {
 	for _, r := range s.readStream() {
 		delete(copies, indexOf(r.Value))
 	}
-	s.ledger.mu.Lock()
-	defer s.ledger.mu.Unlock()
 	maps.DeleteFunc(copies, func(n, _ int) bool {
 		r := &s.ledger.records[n]
-		return r.lostUpstream || s.anyDiskLostWrites(r.span) && s.accept(lossUnnoticed)
+		return r.lostUpstream || (s.anyDiskLostWrites(r.span) && s.accept(lossUnnoticed))
 	})
 	return copies
 }
 
-// document returns the part of the gateway's status that the summary uses to count copies. Gossip is assumed
-// to be accurate and instantaneous.
-func (p *process) document() *api.Document {
-	d, image := &api.Document{Gateway: api.Gateway{Name: p.g.name}}, p.latestImage()
-	waiting := p.forward.Status().Partitions
-	upstream := uplink.New(uplink.Config{File: &config.Config{}, Store: p.store, Site: describedSite{image: image}, Replicas: p.replicas, Logger: p.log})
-	upstream.Describe(d)
-	d.Uplink.State = status.UplinkUp
-	d.Site = &api.Site{Formed: image.Site != ""}
-	d.Site.Quorum.HasQuorum = p.hasQuorum()
-	for _, g := range p.s.gateways {
-		m, _ := image.Member(g.name)
-		member := api.Member{Name: g.name, ID: m.ID, Self: g == p.g, State: api.MemberAlive}
-		if p.reach(g) == nil {
-			member.State = api.MemberDead
-		}
-		d.Site.Members = append(d.Site.Members, member)
-	}
-	for _, g := range p.s.voters() {
-		d.Site.Quorum.Voters = append(d.Site.Quorum.Voters, g.name)
-	}
-	partitions := agentsite.Partitions{Gateway: p.g.name, Store: p.store, Replicas: p.replicas, Expect: len(p.s.gateways), HasUplink: true}
-	partitions.Describe(d, image, waiting)
-	var health warn.Health
-	health.Update(&warn.Facts{Document: d})
-	d.Health = health.Active()
+// document returns the gateway's status, or nil if it dies first.
+func (p *process) document() (d *api.Document) {
+	p.do(func() { d = p.reporter.Status() })
 	return d
 }
 
-// describedSite implements the methods of uplink.Site that Describe calls.
-type describedSite struct {
-	uplink.Site
-	image *metadata.Image
+// knowsWhoIsUp reports whether gossip has told a gateway which others it can reach. Its status can't be right before that.
+func (p *process) knowsWhoIsUp(d *api.Document) bool {
+	return d != nil && !slices.ContainsFunc(d.Site.Members, func(m api.Member) bool {
+		isUp := m.State == api.MemberAlive || m.State == api.MemberSuspect
+		return isUp != (p.reach(p.s.gatewayNamed(m.Name)) != nil)
+	})
 }
-
-func (d describedSite) Image() *metadata.Image { return d.image }
-func (d describedSite) IsOutside() bool        { return false }
-
-func (d describedSite) Streams() (all []metadata.StreamConfig) {
-	for _, s := range d.image.Streams {
-		all = append(all, s.Config)
-	}
-	return all
-}
-
-func (describedSite) EffectiveConfig(c metadata.StreamConfig) metadata.StreamConfig { return c }

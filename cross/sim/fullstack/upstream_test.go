@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"syscall"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -11,115 +12,86 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
-
-	"cistern/bridge/drain/sinktest"
 )
 
 // kafkaUpstream is an in-memory Kafka broker. It tracks producers and rejects out-of-order sequence numbers.
 type kafkaUpstream struct {
 	s       *site
-	network kfake.VirtualNetwork
 	cluster *kfake.Cluster
 }
 
 func newUpstream(s *site) *kafkaUpstream {
 	versions := kversion.Stable()
-	versions.SetMaxKeyVersion(int16(kmsg.Produce), 6) // rules out zstd, whose encoders can't be shared between synctest bubbles
-	c := &kafkaUpstream{s: s}
+	versions.SetMaxKeyVersion(int16(kmsg.Produce), 6) // rules out zstd, whose encoders take much memory
+	u := &kafkaUpstream{s: s}
+	listen := func(network, _ string) (net.Listener, error) { return net.Listen(network, upstreamAddr.String()) }
 	var err error
-	c.cluster, err = kfake.NewCluster(kfake.Ports(9092), kfake.ListenFn(c.network.Listen), kfake.MaxVersions(versions),
+	u.cluster, err = kfake.NewCluster(kfake.Ports(9092), kfake.ListenFn(listen), kfake.MaxVersions(versions),
 		kfake.SeedTopics(s.stream.Partitions, s.stream.Name, otherTopic, commandsTopic), kfake.SeedTopics(1, receiptsTopic))
-	c.must(err)
-	return c
+	u.must(err)
+	return u
 }
 
-func (c *kafkaUpstream) must(err error) {
+func (u *kafkaUpstream) must(err error) {
 	if err != nil {
-		c.s.t.Fatalf("upstream: %v", err)
+		u.s.t.Fatalf("upstream: %v", err)
 	}
 }
 
-// dialUpstream connects the process to the upstream, provided that its uplink is up.
-func (p *process) dialUpstream(ctx context.Context, network, address string) (net.Conn, error) {
-	nc, err := p.s.upstream.network.DialContext(ctx, network, address)
-	if err != nil {
-		return nil, err
-	}
-	nc = sinktest.Buffered(nc, p.s.delay)
-	p.mu.Lock()
-	p.uplinks = append(p.uplinks, nc)
-	p.mu.Unlock()
-	p.s.mu.Lock()
-	up := p.g.process == p && p.g.outages == 0
-	p.s.mu.Unlock()
-	if !up {
-		p.closeUplinks()
-		return nil, errors.New("the uplink is down")
-	}
-	return pausableConn{nc, p}, nil
-}
-
+// closeUplinks breaks the process's connections to the upstream.
 func (p *process) closeUplinks() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, nc := range p.uplinks {
-		nc.Close()
+	for _, s := range p.sockets() {
+		if s.peer != nil && endpointOf(s.remote).AddrPort == upstreamAddr {
+			s.forget(syscall.ENETUNREACH)
+		}
 	}
-	p.uplinks = nil
 }
 
-func (c *kafkaUpstream) client(opts ...kgo.Opt) *kgo.Client {
-	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
-		nc, err := c.network.DialContext(ctx, network, address)
-		if err != nil {
-			return nil, err
-		}
-		return sinktest.Buffered(nc, 0), nil
-	}
-	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(c.cluster.ListenAddrs()...), kgo.Dialer(dial), kgo.DisableClientMetrics())...)
-	c.must(err)
+func (u *kafkaUpstream) client(opts ...kgo.Opt) *kgo.Client {
+	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(u.cluster.ListenAddrs()...), kgo.DisableClientMetrics())...)
+	u.must(err)
 	return client
 }
 
 // read returns all records of a topic, in order within each partition.
-func (c *kafkaUpstream) read(topic string) (all []*kgo.Record) {
-	ctx, cancel := context.WithTimeout(c.s.t.Context(), time.Minute)
+func (u *kafkaUpstream) read(topic string) (all []*kgo.Record) {
+	ctx, cancel := context.WithTimeout(u.s.t.Context(), time.Minute)
 	defer cancel()
-	client := c.client(kgo.ConsumeTopics(topic))
+	client := u.client(kgo.ConsumeTopics(topic))
 	defer client.Close()
 	ends, err := kadm.NewClient(client).ListEndOffsets(ctx, topic)
-	c.must(err)
+	u.must(err)
 	total := 0
 	ends.Each(func(o kadm.ListedOffset) { total += int(o.Offset) })
 	for len(all) < total {
 		fetches := client.PollFetches(ctx)
-		c.must(fetches.Err())
+		u.must(fetches.Err())
 		all = append(all, fetches.Records()...)
 	}
 	return all
 }
 
-func (c *kafkaUpstream) produce(records ...*kgo.Record) {
-	client := c.client(kgo.ProducerBatchCompression(kgo.NoCompression()))
+func (u *kafkaUpstream) produce(records ...*kgo.Record) {
+	client := u.client(kgo.ProducerBatchCompression(kgo.NoCompression()))
 	defer client.Close()
 	for _, r := range records {
-		r.Context = c.s.t.Context() // a record that was consumed carries a canceled context
+		r.Context = u.s.t.Context() // a record that was consumed carries a canceled context
 	}
-	c.must(client.ProduceSync(c.s.t.Context(), records...).FirstErr())
+	u.must(client.ProduceSync(u.s.t.Context(), records...).FirstErr())
 }
 
-func (c *kafkaUpstream) delete(topics ...string) {
-	client := c.client()
+func (u *kafkaUpstream) delete(topics ...string) {
+	client := u.client()
 	defer client.Close()
-	deleted, err := kadm.NewClient(client).DeleteTopics(c.s.t.Context(), topics...)
-	c.must(errors.Join(err, deleted.Error()))
+	deleted, err := kadm.NewClient(client).DeleteTopics(u.s.t.Context(), topics...)
+	u.must(errors.Join(err, deleted.Error()))
 }
 
 // recreate deletes a topic and creates it again.
-func (c *kafkaUpstream) recreate(topic string) {
-	client := c.client()
+func (u *kafkaUpstream) recreate(topic string) {
+	client := u.client()
 	defer client.Close()
-	c.delete(topic)
-	_, err := kadm.NewClient(client).CreateTopic(c.s.t.Context(), c.s.stream.Partitions, -1, nil, topic)
-	c.must(err)
+	u.delete(topic)
+	_, err := kadm.NewClient(client).CreateTopic(u.s.t.Context(), u.s.stream.Partitions, -1, nil, topic)
+	u.must(err)
 }

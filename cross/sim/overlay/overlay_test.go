@@ -11,7 +11,8 @@ func TestUnsupportedGo(t *testing.T) {
 		"go1.99.0":         "only " + supportedGo + " is supported",
 		supportedGo + ".1": "nothing in runtime/synctest.go matches",
 	} {
-		if _, err := editedFiles(goVersion, t.TempDir()); err == nil || !strings.Contains(err.Error(), want) {
+		s := sources{standard: t.TempDir(), edited: map[string][]byte{}}
+		if err := s.editStandardLibrary(goVersion); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", goVersion, err, want)
 		}
 	}

@@ -2,7 +2,10 @@
 
 package runtime
 
-import "internal/strconv"
+import (
+	"internal/strconv"
+	"unsafe"
+)
 
 var (
 	simBootstrap uint64 // generator for the hash keys, which are chosen before the seed is known
@@ -60,4 +63,67 @@ func SimYield() {
 	if mayYield && simYieldOdds > 0 && simRandN(simYieldOdds) == 0 {
 		goyield()
 	}
+}
+
+// simEpoch is 2035-01-01 in Unix nanoseconds.
+const simEpoch = 2051222400e9
+
+// simNow is the time of the calling process. It has a monotonic part, which is the same for all of them.
+func simNow() (sec int64, nsec int32, mono int64) {
+	gp := getg()
+	now := int64(simEpoch)
+	if gp.bubble != nil {
+		now = gp.bubble.now
+	}
+	mono = now - simEpoch + 1
+	if gp.sim != nil {
+		now += gp.sim.ClockError()
+	}
+	return now / 1e9, int32(now % 1e9), mono
+}
+
+// SimProcess implements overlay.Process.
+type SimProcess struct {
+	Host       any
+	Flush      func()
+	ClockError func() int64
+
+	stoppedAt int64  // in the bubble's time; 0 while it runs
+	held      gQueue // the goroutines that would run if it were not stopped
+}
+
+// SimCurrent returns the process of the calling goroutine, or nil.
+func SimCurrent() *SimProcess { return getg().sim }
+
+func (p *SimProcess) Go(f func()) {
+	caller := getg()
+	own := caller.sim
+	caller.sim = p
+	newproc(*(**funcval)(unsafe.Pointer(&f)))
+	caller.sim = own
+}
+
+func (p *SimProcess) Stop() {
+	if p.stoppedAt == 0 {
+		p.stoppedAt = getg().bubble.now
+	}
+}
+
+func (p *SimProcess) Continue() {
+	p.stoppedAt = 0
+	for !p.held.empty() {
+		goready(p.held.pop(), 0)
+	}
+}
+
+// simHolds parks a goroutine that is about to run if its process is stopped, and reports whether it did.
+func simHolds(gp *g) bool {
+	p := gp.sim
+	if p == nil || p.stoppedAt == 0 || p.stoppedAt == gp.bubble.now {
+		return false
+	}
+	gp.waitreason = waitReasonSleep
+	casgstatus(gp, _Grunnable, _Gwaiting)
+	p.held.pushBack(gp)
+	return true
 }
