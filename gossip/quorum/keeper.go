@@ -43,6 +43,7 @@ type Keeper struct {
 
 	// Used by reconcileImage only.
 	leaderSince    time.Time            // when this gateway became raft leader, or zero if it is not the leader
+	electingSince  time.Time            // since when a majority has been up without a leader, or zero
 	unregistered   map[string]time.Time // when each member was first seen alive in an unregistered incarnation
 	unreached      map[string]time.Time // when each member was last reported unreachable by some gateway
 	uplinks        uplinks

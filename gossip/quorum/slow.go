@@ -24,6 +24,9 @@ func diskState(m gossip.Member) controller.Disk {
 
 // adaptTimeouts extends the election timeout to leave time for a connection and a vote when most voters have
 // a long round trip. Short round trips have no effect.
+//
+// It also extends it while most voters are up, but elect no leader. A vote takes three writes, so on slow disks each
+// election would end before its votes arrive.
 func (k *Keeper) adaptTimeouts(members []gossip.Member) {
 	q := k.Quorum
 	voters := voterNames(q.Servers())
@@ -33,15 +36,24 @@ func (k *Keeper) adaptTimeouts(members []gossip.Member) {
 			trips = append(trips, m.RoundTrip)
 		}
 	}
-	if len(trips) <= len(voters)/2 {
+	hasMajority := len(trips) > len(voters)/2
+	if leader, _ := q.Leader(); leader != "" || !hasMajority {
+		k.electingSince = time.Time{}
+	} else if k.electingSince.IsZero() {
+		k.electingSince = time.Now()
+	}
+	if !hasMajority {
 		return
 	}
 	slices.Sort(trips)
 	extra := (4 * trips[len(voters)/2]).Truncate(q.c.Profile.Election)
+	if !k.electingSince.IsZero() && time.Since(k.electingSince) > q.c.Profile.RPC {
+		extra += q.c.Profile.RPC
+	}
 	if c := q.raft.ReloadableConfig(); c.ElectionTimeout != q.c.Profile.Election+extra {
 		c.ElectionTimeout = q.c.Profile.Election + extra
 		if err := q.raft.ReloadConfig(c); err != nil {
-			k.Logger.Warn("failed to adapt the raft timeouts to the round-trip time", "error", err)
+			k.Logger.Warn("failed to adapt the raft timeouts", "error", err)
 		}
 	}
 }

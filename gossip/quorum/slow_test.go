@@ -73,3 +73,16 @@ func TestSlowDiskIsBetterThanFailedOne(t *testing.T) {
 		}
 	}
 }
+
+// The three writes of a vote take longer than the usual election timeout.
+func TestSlowDisksElectLeader(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newFormedSite(t, "a", "b", "c")
+		first := s.leader()
+		for _, name := range s.others(first) {
+			s.nodes[name].flush.Store(int64(600 * time.Millisecond))
+		}
+		s.nodes[first].crash()
+		s.leader(s.others(first)...)
+	})
+}
