@@ -803,22 +803,28 @@ func (p *Partition) nextAlter(now time.Duration) *metadata.AlterPartition {
 // desiredISR returns the replicas that should be in the ISR. Members are removed if they have lagged for too
 // long or have lost committed records, and replicas that have caught up are added.
 func (p *Partition) desiredISR(now time.Duration) []metadata.NodeID {
-	var isr, joining []metadata.NodeID
+	var joining []metadata.NodeID
 	for _, n := range p.state.Replicas {
 		if f := p.followers[n]; f != nil && !p.state.InISR(n) && p.mayJoin(now, n, f) {
 			joining = append(joining, n)
 		}
 	}
+	isr := p.stayingInSync(now)
+	if len(isr)+len(joining) < p.minInsync && p.shouldKeepSuccessors() {
+		isr = slices.DeleteFunc(slices.Clone(p.state.ISR), func(n metadata.NodeID) bool { return n != p.opt.Self && p.hasLostRecords(p.followers[n]) })
+	}
+	return append(isr, joining...)
+}
+
+// stayingInSync returns the members of the ISR that may remain in it.
+func (p *Partition) stayingInSync(now time.Duration) (isr []metadata.NodeID) {
 	for _, n := range p.state.ISR {
 		f := p.followers[n]
 		if f == nil || p.staysInSync(now, f) {
 			isr = append(isr, n)
 		}
 	}
-	if len(isr)+len(joining) < p.minInsync && p.shouldKeepSuccessors() {
-		isr = slices.DeleteFunc(slices.Clone(p.state.ISR), func(n metadata.NodeID) bool { return n != p.opt.Self && p.hasLostRecords(p.followers[n]) })
-	}
-	return append(isr, joining...)
+	return isr
 }
 
 // staysInSync reports whether a member of the ISR may remain in it. Lag caused by the leader is not held
@@ -854,20 +860,23 @@ func (p *Partition) mayJoin(now time.Duration, n metadata.NodeID, f *followerPro
 	}
 	from := max(p.hw, p.epochStart)
 	caughtUp := f.end >= from && now-f.lastFetch <= p.opt.MaxReplicaLag
-	return caughtUp && f.incarnation == p.incarnations[n] && !p.isExcludedFromISR(n)
+	return caughtUp && f.incarnation == p.incarnations[n] && !p.isExcludedFromISR(now, n)
 }
 
 // isExcludedFromISR reports whether a follower should be kept out of the ISR even if it has caught up.
 //
 // A fenced follower may still be fetching, but including it would make the controller reject the whole
 // request, which would keep other followers out as well. A follower with a slow disk is kept out as long as
-// there are enough others. On a low-traffic partition it would otherwise catch up after every record, rejoin,
+// enough others keep up. On a low-traffic partition it would otherwise catch up after every record, rejoin,
 // and delay the next one.
-func (p *Partition) isExcludedFromISR(n metadata.NodeID) bool {
+func (p *Partition) isExcludedFromISR(now time.Duration, n metadata.NodeID) bool {
 	if p.opt.Fenced != nil && p.opt.Fenced(n) {
 		return true
 	}
-	return len(p.state.ISR) >= max(p.minInsync, 2) && p.opt.Slow != nil && p.opt.Slow(n)
+	if p.opt.Slow == nil || !p.opt.Slow(n) {
+		return false
+	}
+	return len(p.stayingInSync(now)) >= max(p.minInsync, 2)
 }
 
 // shouldKeepSuccessors reports whether lagging followers should be kept in the ISR when removing them would shrink

@@ -111,6 +111,23 @@ func TestFollowerWithSlowDiskStaysOutOfISR(t *testing.T) {
 	}
 }
 
+// Follower B stops fetching, but would stay in the ISR as a successor. Nothing could be committed without the slow C.
+func TestSlowFollowerReplacesLaggingOne(t *testing.T) {
+	site := newManualSite(t)
+	leader := site.gateways[A]
+	leader.opt.Slow = func(n metadata.NodeID) bool { return n == C }
+	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
+	site.replicate(1, A, B, C)
+	for range 3 {
+		site.now += leader.opt.MaxReplicaLag / 2
+		site.replicate(1, A, C)
+	}
+	site.handleEffects(A, leader.Tick(site.now))
+	if a := leader.requestedISR; a == nil || !slices.Equal(a.ISR, []metadata.NodeID{A, C}) {
+		t.Errorf("A requests %+v, want the ISR A and C", a)
+	}
+}
+
 // All disks are slow, so follower C has reached the high watermark although it is lagging. Adding and removing it in
 // turn would cost a write to the site's metadata for each round trip.
 func TestLaggingFollowerDoesNotFlap(t *testing.T) {
