@@ -33,7 +33,7 @@ type Member struct {
 	Name  string
 	Addr  string // host:port of its gossip listener
 	State State
-	Since time.Time // when it entered State; includes a monotonic clock reading
+	Since time.Time // when it entered State, or began to leave; includes a monotonic clock reading
 	Meta  Meta      // the most recently received Meta
 
 	// The remaining fields describe the network path to the member. Watch does not report changes to them.

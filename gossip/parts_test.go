@@ -371,3 +371,13 @@ func TestRenameResolvesConflict(t *testing.T) {
 		t.Errorf("got %v, want no conflict", got)
 	}
 }
+
+// The controller would otherwise replace the replicas of a gateway that only restarts.
+func TestLeavingMemberHasNotBeenDownSinceItsStart(t *testing.T) {
+	r := newRoster(Member{Name: "a", State: Alive, Since: time.Now().Add(-time.Hour)})
+	announced := time.Now()
+	r.markAlive("a", "addr", Meta{Leaving: true})
+	if since := r.members["a"].Since; since.Before(announced) {
+		t.Errorf("it has been leaving since %s, want %s", since, announced)
+	}
+}

@@ -65,6 +65,9 @@ func (r *roster) markAlive(name, addr string, meta Meta) {
 		r.members[name] = m
 	}
 	m.Addr = addr
+	if meta.Leaving && !m.Meta.Leaving {
+		m.Since = time.Now() // it counts as down from now on, not since its start
+	}
 	m.Meta = meta
 	maps.DeleteFunc(r.conflicts, func(_ string, c Conflict) bool { return c.Name != name && (c.Other == addr || c.Addr == addr) }) // it was renamed
 	r.setState(m, Alive)
