@@ -42,10 +42,12 @@ type Keeper struct {
 	Logger  *slog.Logger
 
 	// Used by reconcileImage only.
-	leaderSince    time.Time            // when this gateway became raft leader, or zero if it is not the leader
-	electingSince  time.Time            // since when a majority has been up without a leader, or zero
-	unregistered   map[string]time.Time // when each member was first seen alive in an unregistered incarnation
-	unreached      map[string]time.Time // when each member was last reported unreachable by some gateway
+	leaderSince    time.Time              // when this gateway became raft leader, or zero if it is not the leader
+	electingSince  time.Time              // since when a majority has been up without a leader, or zero
+	unregistered   map[string]time.Time   // when each member was first seen alive in an unregistered incarnation
+	unreached      map[string]time.Time   // when each member was last reported unreachable by some gateway
+	elected        map[election]time.Time // see withoutRepeatedElections
+	lastChallenge  challenge
 	uplinks        uplinks
 	loggedConflict string // the most recently logged conflict
 
@@ -58,6 +60,7 @@ type Keeper struct {
 func (k *Keeper) Run(ctx context.Context) error {
 	k.unregistered = map[string]time.Time{}
 	k.unreached = map[string]time.Time{}
+	k.elected = map[election]time.Time{}
 	k.uplinks = uplinks{}
 	k.Policy = cmp.Or(k.Policy, controller.DefaultPolicy())
 	k.Logger = cmp.Or(k.Logger, k.Quorum.c.Logger)
@@ -131,7 +134,8 @@ func (k *Keeper) reconcileImage(ctx context.Context) (idle bool) {
 		begin := &metadata.BeginGeneration{Generation: generation, Salt: rand.Uint64(), Spread: rand.N[uint16](metadata.EpochSpread)}
 		return k.proposeAll(ctx, []metadata.Change{{BeginGeneration: begin}})
 	}
-	return k.proposeAll(ctx, controller.Decide(time.Now(), img, k.liveness(k.Quorum.c.Name, img, members), k.Policy))
+	changes := controller.Decide(time.Now(), img, k.liveness(k.Quorum.c.Name, img, members), k.Policy)
+	return k.proposeAll(ctx, k.withoutRepeatedElections(img, changes))
 }
 
 // isOnlyVoterLeaving reports whether this raft leader is shutting down, and no other gateway votes. It must not
@@ -190,6 +194,9 @@ func (k *Keeper) proposeAll(ctx context.Context, changes []metadata.Change) (idl
 				k.Logger.Warn("failed to apply a change to the site metadata", "change", changeKind(c), "error", err)
 			}
 			return false
+		}
+		if c.Elect != nil {
+			k.elected[election{c.Elect.Partition, c.Elect.Node}] = time.Now()
 		}
 	}
 	return len(changes) == 0

@@ -1,11 +1,13 @@
 package quorum
 
 import (
+	"maps"
 	"slices"
 	"time"
 
 	"cistern/gossip"
 	"cistern/gossip/controller"
+	"cistern/gossip/metadata"
 )
 
 // diskState returns the state of a gateway's disk. When a disk hangs, FlushStalls is set before FlushSeconds
@@ -86,9 +88,53 @@ func (k *Keeper) replaceLeader(members []gossip.Member) {
 	if self || at < 0 {
 		return
 	}
-	if shouldReplace(k.Quorum.c.Name, members[at], members, voterNames(k.Quorum.Servers())) {
-		k.Quorum.Suspect(leader)
+	if !shouldReplace(k.Quorum.c.Name, members[at], members, voterNames(k.Quorum.Servers())) {
+		return
 	}
+	next := challenge{leader, k.Quorum.raft.CurrentTerm(), time.Now()}
+	isReachable := present(members[at]) && len(unableToReach(leader, members)) == 0
+	if isReachable && next.repeats(k.lastChallenge) {
+		return
+	}
+	k.lastChallenge = next
+	k.Quorum.Suspect(leader)
+}
+
+// challenge is an attempt to replace a raft leader.
+type challenge struct {
+	leader string
+	term   uint64
+	at     time.Time
+}
+
+// challengeRetry is how long a leader that has won again is left alone. It wins while its log is the longest, and the
+// others could never catch up if each new term were challenged at once.
+const challengeRetry = 30 * time.Second
+
+// repeats reports whether c is against a leader that has recently won the election after an earlier challenge.
+func (c challenge) repeats(earlier challenge) bool {
+	return c.leader == earlier.leader && c.term > earlier.term && c.at.Sub(earlier.at) < challengeRetry
+}
+
+// electRetry is how long the keeper waits before it elects the same partition leader again. A leader that has just started
+// hands over to a replica with more records, even one with a worse disk, and needs time to fetch them.
+const electRetry = 5 * time.Second
+
+// withoutRepeatedElections removes the elections that were made within electRetry, and have been undone.
+func (k *Keeper) withoutRepeatedElections(img *metadata.Image, changes []metadata.Change) []metadata.Change {
+	maps.DeleteFunc(k.elected, func(_ election, at time.Time) bool { return time.Since(at) >= electRetry })
+	return slices.DeleteFunc(changes, func(c metadata.Change) bool {
+		if c.Elect == nil || img.Partition(c.Elect.Partition).Leader == metadata.NoNode {
+			return false
+		}
+		_, isRepeat := k.elected[election{c.Elect.Partition, c.Elect.Node}]
+		return isRepeat
+	})
+}
+
+type election struct {
+	partition metadata.PartitionID
+	leader    metadata.NodeID
 }
 
 // shouldReplace reports whether the gateway named self should start an election to replace the raft leader.
