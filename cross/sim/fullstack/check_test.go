@@ -76,8 +76,7 @@ func (s *site) busyErr() error {
 			}
 		}
 		for _, d := range p.upstream.Drain.Status().Partitions {
-			isBusy := d.Lag > 0 || d.State != status.DrainIdle
-			if isBusy && d.Partition.Stream != metadata.StatusStream { // its reports never end
+			if d.Lag > 0 || d.State != status.DrainIdle {
 				errs = append(errs, fmt.Errorf("gateway %s is still draining %s: %s, lag %d: %s", g.name, d.Partition, d.State, d.Lag, d.Reason))
 			}
 		}

@@ -99,8 +99,8 @@ func (s *site) startClients(ctx context.Context) {
 		})
 	}
 	for _, acks := range []metadata.Acks{metadata.AcksNone, metadata.AcksLeader, metadata.AcksAll} {
-		for range 2 {
-			every(700*time.Millisecond, func() { s.anyGateway().serve(func(p *process) { p.produceWithoutID(acks) }) })
+		for client := range 2 {
+			every(700*time.Millisecond, func() { s.anyGateway().serve(func(p *process) { p.produceWithoutID(client, acks) }) })
 		}
 		c := &producer{s: s, acks: acks, partition: s.anyPartition()}
 		every(600*time.Millisecond, c.produce)
@@ -223,9 +223,9 @@ func (p *process) deliver(id metadata.PartitionID, one []byte, n int, acks metad
 }
 
 // produceWithoutID sends a batch from a Kafka client that has no producer ID, and waits for the result. It does not retry.
-func (p *process) produceWithoutID(acks metadata.Acks) {
+func (p *process) produceWithoutID(client int, acks metadata.Acks) {
 	id := p.s.anyPartition()
-	one, n := p.s.newBatch(fmt.Sprint("client with acks ", acks, " at ", p.g.name, " ", p.start), id, batch.NoProducer)
+	one, n := p.s.newBatch(fmt.Sprint("client ", client, " with acks ", acks, " at ", p.g.name, " ", p.start), id, batch.NoProducer)
 	<-p.deliver(id, one, n, acks)
 }
 

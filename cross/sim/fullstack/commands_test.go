@@ -30,7 +30,7 @@ import (
 // its delivery receipts back. The MQTT clients are in devices_test.go.
 
 const (
-	commandsTopic = "commands"
+	commandsTopic = "commands.site"
 	receiptsTopic = metadata.ReceiptsStream + ".site"
 	controlStream = "control" // holds the messages from the local panel
 	sessionsTable = "sessions"

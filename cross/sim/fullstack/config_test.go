@@ -58,7 +58,7 @@ func (p *process) configFile() section {
 		"stream":  streams,
 		"mqtt": section{
 			"headers":  []string{record.HeaderTopic, record.HeaderID},
-			"listener": []section{{"address": g.address(mqttPort), "allow_anonymous": true}},
+			"listener": []section{{"address": g.address(mqttPort), "anonymous": true}},
 			"route":    append(routes, section{"filter": "#", "stream": controlStream}),
 		},
 		"uplink":   section{"kafka": section{"brokers": []string{upstreamAddr.String()}}},
@@ -66,7 +66,7 @@ func (p *process) configFile() section {
 		"internal": s.timings(),
 	}
 	if s.hasCommands {
-		file["downlink"] = section{"topic": commandsTopic, "allow": []string{"+/set"}}
+		file["downlink"] = section{"topic": "commands.{site}", "allow": []string{"+/set"}}
 	}
 	if !p.config.standalone {
 		var join []string
@@ -101,14 +101,7 @@ func (p *process) streams() (all []metadata.StreamConfig) {
 	if s.hasStrictStream {
 		all = append(all, s.strictConfig())
 	}
-	all = append(all, s.commandStreams()...)
-	if p.config.standalone {
-		for i := range all {
-			all[i].Replicas = 1
-			all[i].MinInsync = 1
-		}
-	}
-	return all
+	return append(all, s.commandStreams()...)
 }
 
 func streamSection(c metadata.StreamConfig) section {

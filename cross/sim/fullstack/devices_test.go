@@ -7,6 +7,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"time"
 
@@ -202,7 +203,7 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 		}
 		c.SetReadDeadline(time.Now().Add(time.Second))
 		h, body, err := c.in.Next()
-		if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
+		if errors.Is(err, os.ErrDeadlineExceeded) {
 			continue
 		}
 		if err != nil {

@@ -107,13 +107,16 @@ func newJournalDisk() *vfstest.PowerCut {
 	return disk.Crash(0, vfstest.Tear{Unsynced: vfstest.Kept})
 }
 
-// Flush implements overlay.Host. It takes as long as a flush of the process's disk. Opening the parts takes no time.
-func (p *process) Flush() {
+// Flush implements overlay.Host, for the files beside the journal.
+func (p *process) Flush() { p.flush(min(p.g.flushTime, healthyFlushTime)) }
+
+// flush takes as long as a flush of the process's disk. Opening the parts takes no time.
+func (p *process) flush(longest time.Duration) {
 	if p.g.running() != p {
 		return
 	}
-	if p.g.flushTime > 0 {
-		time.Sleep(p.s.upTo(p.g.flushTime))
+	if longest > 0 {
+		time.Sleep(p.s.upTo(longest))
 	}
 	p.stall.wait()
 }
@@ -148,7 +151,7 @@ func (w slowFS) MkdirAll(dir string) error {
 }
 
 func (w slowFS) SyncDir(dir string) error {
-	w.p.Flush()
+	w.p.flush(w.p.g.flushTime)
 	return w.FS.SyncDir(dir)
 }
 
@@ -174,7 +177,7 @@ func (f slowFile) WriteAt(b []byte, offset int64) (int, error) {
 }
 
 func (f slowFile) Sync() error {
-	f.p.Flush()
+	f.p.flush(f.p.g.flushTime)
 	if do := f.p.duringSync.Swap(nil); do != nil {
 		runtime.Gosched() // give followers a chance to fetch the commit
 		(*do)()

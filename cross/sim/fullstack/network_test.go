@@ -133,6 +133,19 @@ func (n *nic) sockets() []*socket {
 	return slices.DeleteFunc(slices.Clone(n.site.network.open), func(s *socket) bool { return s.nic != n })
 }
 
+// unreadBytes returns how much of a connection's output has not reached its device. A device that does not read stands for a
+// stalled network.
+func (n *nic) unreadBytes(nc net.Conn) (bytes int) {
+	for _, s := range n.sockets() {
+		if s.remote == nc.RemoteAddr() && endpointOf(s.local).Port() == mqttPort {
+			for _, x := range slices.Concat(s.sending, s.peer.received) {
+				bytes += len(x.data)
+			}
+		}
+	}
+	return bytes
+}
+
 // shutDown ends the sockets of a process that has died.
 func (n *nic) shutDown(isPowerCut bool) {
 	n.isDown = true
@@ -191,7 +204,6 @@ func (s *socket) transmit() {
 			}
 		}
 		next := s.sending[0]
-		s.sending = s.sending[1:]
 		time.Sleep(time.Until(next.due))
 		switch {
 		case !s.awaitLink(timeout):
@@ -203,6 +215,7 @@ func (s *socket) transmit() {
 		case len(next.data) > 0 || next.end != nil:
 			s.peer.receive(next)
 		}
+		s.sending = s.sending[1:]
 	}
 	s.isGone = true
 }

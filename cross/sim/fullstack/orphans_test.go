@@ -46,7 +46,8 @@ func (s *site) joinWithBacklog() (next func()) {
 	endOutage, endOwnOutage := s.cutUplinks(s.gateways[:len(s.gateways)-1]...), s.cutUplinks(g)
 	g.seedBacklog()
 	return func() {
-		if s.pick(2) == 0 {
+		hasSlowDisk := slices.Max(s.flushTimes) > healthyFlushTime // it may stay out of the ISR
+		if s.pick(2) == 0 || hasSlowDisk {
 			time.Sleep(s.upTo(time.Second))
 			g.crash(true)
 			g.boot()

@@ -93,8 +93,8 @@ func randomOptions(seed uint64) options {
 
 func (o options) describe() string {
 	c := o.stream
-	return fmt.Sprintf("%d gateways (standalone=%t), %d partitions, %d replicas, min_insync %d, acks %v, disks of %d MiB that flush within %v, delay %s, faults %v",
-		o.gateways, o.standalone, c.Partitions, c.Replicas, c.MinInsync, c.Acks, o.diskBytes>>20, o.flushTimes, o.delay, o.intervals)
+	return fmt.Sprintf("%s: %d gateways (standalone=%t), %d partitions, %d replicas, min_insync %d, acks %v, disks of %d MiB that flush within %v, delay %s, faults %v",
+		c.Name, o.gateways, o.standalone, c.Partitions, c.Replicas, c.MinInsync, c.Acks, o.diskBytes>>20, o.flushTimes, o.delay, o.intervals)
 }
 
 // forcedFaults returns the names in CISTERN_SIM_FAULT.

@@ -62,7 +62,7 @@ func (s *site) checkSummary() {
 	}
 	fewest := slices.Min(append(slices.Collect(maps.Keys(byCopies)), s.stream.Replicas))
 	saysSafe, saysAllThere := strings.Contains(summary, " safe"), strings.HasSuffix(summary, " is lost.")
-	admitsWorse := saysUnavailable.MatchString(summary) || strings.Contains(summary, "be lost")
+	admitsWorse := saysUnavailable.MatchString(summary) || strings.Contains(summary, "be lost") || strings.Contains(summary, "not fully known")
 	hidesOneCopy := s.stream.Replicas > 1 && int64(len(byCopies[1])) > counted.OneCopy
 	seesAll = seesAll && own.Site.Formed // with a new disk and no metadata yet, it only says that the site is forming
 	claimsAll := saysAllThere || (seesAll && !admitsWorse)
@@ -97,7 +97,7 @@ func (s *site) checkGreen() {
 		}
 		time.Sleep(5 * time.Second)
 	}
-	s.t.Errorf("all records are upstream, but the site warns: %+v", alarms)
+	s.t.Errorf("all records are upstream, but the site warns: %s, %s", alarms[0].Code, alarms[0].Detail)
 }
 
 func (s *site) hasDeliveredAll() bool {
@@ -122,7 +122,22 @@ func (s *site) alarms() (all []api.ActiveWarning) {
 		}
 		all = append(all, p.document().Health...)
 	}
-	return slices.DeleteFunc(all, func(w api.ActiveWarning) bool { return w.Severity == api.Info })
+	return slices.DeleteFunc(all, func(w api.ActiveWarning) bool { return w.Severity == api.Info || s.isWarranted(w) })
+}
+
+// isWarranted reports whether a warning is true although the site has settled.
+func (s *site) isWarranted(w api.ActiveWarning) bool {
+	switch w.Code {
+	case api.AnonymousListener, api.DevicesOffline: // the publishers have no passwords, and leave without a DISCONNECT
+		return true
+	case api.DiskFailing: // an idle gateway remembers its last flushes for five minutes
+		return slices.Max(s.flushTimes) > healthyFlushTime && strings.HasPrefix(w.Detail, "A flush ")
+	case api.CommandsUndelivered: // checkCommands compares each receipt
+		return s.hasCommands
+	case api.ConfigInvalid: // only the local configs are changed
+		return s.config.redirected && strings.Contains(w.Detail, "disagree about the options of "+s.stream.Name+".")
+	}
+	return false
 }
 
 // countCopies returns, for each acknowledged record, the number of running gateways that have it. seesAll

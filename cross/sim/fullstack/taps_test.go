@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"net"
 	"slices"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/mqtt"
+	"cistern/bridge/netutil/progress"
 	"cistern/bridge/status"
 	"cistern/cross/sim/overlay"
 	"cistern/gossip/metadata"
@@ -30,7 +32,7 @@ var productEdits = []overlay.Edit{
 	// The hardware.
 	overlay.Tap("cistern/segstore/open.go", "Open", "&cfg"),
 	overlay.Tap("cistern/agent/host/clock/clock.go", "New", "&s"),
-	overlay.Prepend("cistern/segstore/vfs/os_linux.go", "(osFS) Free", "return 1 << 30, nil"),
+	overlay.Prepend("cistern/segstore/vfs/os_linux.go", "(o osFS) Free", "return 1 << 30, nil"),
 	overlay.Prepend("cistern/segstore/vfs/memory_linux.go", "InMemory", `return ""`),
 	overlay.Prepend("cistern/agent/host/process/memory.go", "hostMemory", "return 1 << 30"),
 
@@ -40,6 +42,7 @@ var productEdits = []overlay.Edit{
 	overlay.Prepend("cistern/bridge/netutil/dialer/socket_linux.go", "useBBR", "return nil"),
 	overlay.Prepend("cistern/bridge/mqtt/idle_linux.go", "(i *idle) open", "return nil"),
 	overlay.Prepend("cistern/bridge/mqtt/idle_linux.go", "(i *idle) run", "return"),
+	overlay.Tap("cistern/bridge/netutil/progress/progress.go", "Of", "nc, &s"),
 	overlay.MutexPerProcess("cistern/gossip/base/atomicfile/atomicfile.go"),
 	overlay.MutexPerProcess("cistern/bridge/drain/*.go"),
 
@@ -54,6 +57,10 @@ var productEdits = []overlay.Edit{
 
 // Tap implements overlay.Host.
 func (p *process) Tap(values ...any) {
+	if nc, ok := values[0].(net.Conn); ok {
+		values[1].(*progress.State).Pending = p.unreadBytes(nc)
+		return
+	}
 	for _, value := range values {
 		switch v := value.(type) {
 		case *segstore.Config:

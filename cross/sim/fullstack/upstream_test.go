@@ -7,6 +7,8 @@ import (
 	"syscall"
 	"time"
 
+	"cistern/gossip/metadata"
+
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -29,7 +31,22 @@ func newUpstream(s *site) *kafkaUpstream {
 	u.cluster, err = kfake.NewCluster(kfake.Ports(9092), kfake.ListenFn(listen), kfake.MaxVersions(versions),
 		kfake.SeedTopics(s.stream.Partitions, s.stream.Name, otherTopic, commandsTopic), kfake.SeedTopics(1, receiptsTopic))
 	u.must(err)
+	u.cluster.ControlKey(int16(kmsg.Produce), u.acceptReport)
 	return u
+}
+
+// acceptReport responds to a status report with the time, which is how gateways learn it. kfake ignores the topic's
+// LogAppendTime.
+func (u *kafkaUpstream) acceptReport(r kmsg.Request) (_ kmsg.Response, _ error, handled bool) {
+	u.cluster.KeepControl()
+	to := r.(*kmsg.ProduceRequest).Topics[0]
+	if to.Topic != metadata.StatusStream {
+		return nil, nil, false
+	}
+	response := r.ResponseKind().(*kmsg.ProduceResponse)
+	stored := kmsg.ProduceResponseTopicPartition{Partition: to.Partitions[0].Partition, LogAppendTime: time.Now().UnixMilli()}
+	response.Topics = []kmsg.ProduceResponseTopic{{Topic: to.Topic, Partitions: []kmsg.ProduceResponseTopicPartition{stored}}}
+	return response, nil, true
 }
 
 func (u *kafkaUpstream) must(err error) {

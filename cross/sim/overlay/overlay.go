@@ -91,7 +91,7 @@ var standardEdits = []Edit{
 	{"runtime/runtime2.go", `bubble +\*synctestBubble`, "$0; sim *SimProcess"},
 	{"runtime/proc.go", `newg\.bubble = callergp\.bubble`, "$0; newg.sim = callergp.sim"},
 	{"runtime/proc.go", `gp\.labels = nil`, "$0; gp.sim = nil"},
-	{"runtime/proc.go", `if sched\.disable\.user && !schedEnabled\(gp\) \{`, "if simHolds(gp) { goto top }; $0"},
+	{"runtime/proc.go", `if tryWakeP \{`, "if simHolds(gp) { goto top }; $0"},
 	{"runtime/synctest.go", `if total != 1`, "$0 && !bubble.done"},
 	{"time/sleep.go", `(?m)^package time$`, `$0; import "runtime"`},
 	Prepend("time/sleep.go", "AfterFunc", "p, call := runtime.SimCurrent(), f; f = func() { p.Go(call) }"),
@@ -110,6 +110,7 @@ var standardEdits = []Edit{
 	Prepend("net/fd_unix.go", "(fd *netFD) accept", "return simFD(fd.sim.Accept())"),
 	Prepend("net/sock_posix.go", "socket", "return simFD(SimOpen(ctx, laddr, raddr))"),
 	Prepend("net/tcpsock.go", "(c *TCPConn) SyscallConn", "return nil, syscall.ENOTSUP"),
+	{"net/*sockopt_*.go", `fd\.pfd\.Setsockopt(Int|Linger)\(`, "simIgnoreOption("},
 	Prepend("net/mptcpsock_linux.go", "supportsMultipathTCP", "return false"),
 	Prepend("net/interface_linux.go", "interfaceTable", "return nil, nil"),
 	Prepend("net/interface_linux.go", "interfaceAddrTable", "return nil, nil"),
@@ -119,6 +120,7 @@ var standardEdits = []Edit{
 	Prepend("syscall/zsyscall_linux_*.go", "Fsync", "return Fdatasync(fd)"),
 	Prepend("syscall/zsyscall_linux_*.go", "Fdatasync", "runtime.SimCurrent().Flush(); return nil"),
 	Prepend("syscall/zsyscall_linux_*.go", "Flock", "return nil"),
+	Prepend("syscall/syscall_linux.go", "Syscall", "if trap == SYS_MUNMAP { return }"), // no address may be used twice: see simNumbers
 
 	// Nothing else shows of the real host.
 	{"os/*_unix.go", `(?m)^func (\w+Nolog|readlink)\(name string.* \{`, "$0 name = simPath(name);"},

@@ -25,7 +25,7 @@ func simFD(s Conn, err error) (*netFD, error) {
 		return nil, err
 	}
 	fd := &netFD{sim: s.(SimSocket), family: syscall.AF_INET, net: s.LocalAddr().Network(), laddr: s.LocalAddr(), raddr: s.RemoteAddr()}
-	fd.pfd.Sysfd = -1 // setting an option fails
+	fd.pfd.Sysfd = -1
 	return fd, nil
 }
 
@@ -41,3 +41,5 @@ func (fd *netFD) simReadFrom(b []byte, from *syscall.SockaddrInet4) (int, error)
 func (fd *netFD) simWriteTo(b []byte, to *syscall.SockaddrInet4) (int, error) {
 	return fd.sim.WriteTo(b, netip.AddrPortFrom(netip.AddrFrom4(to.Addr), uint16(to.Port)))
 }
+
+func simIgnoreOption(...any) error { return nil }
