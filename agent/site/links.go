@@ -57,11 +57,12 @@ func (s *ReplicatedSite) reportLinks(ctx context.Context) error {
 	return nil
 }
 
-// isUnreachable reports whether this gateway can't connect to another one that is alive.
-func (s *ReplicatedSite) isUnreachable(n metadata.NodeID) bool {
+// cannotLead reports whether this gateway can't connect to another one that is alive, or that one's writes fail.
+func (s *ReplicatedSite) cannotLead(n metadata.NodeID) bool {
 	name := s.Quorum.Image().NameOf(n)
 	return slices.ContainsFunc(s.Gossip.Members(), func(m gossip.Member) bool {
-		return m.Name == s.name && slices.Contains(m.Meta.Unreachable.List(), name)
+		isUnreachable := m.Name == s.name && slices.Contains(m.Meta.Unreachable.List(), name)
+		return isUnreachable || (m.Name == name && m.Meta.DiskFailed)
 	})
 }
 

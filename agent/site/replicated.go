@@ -138,7 +138,7 @@ func (s *ReplicatedSite) open() error {
 		MinInsync:     controller.MinInsync,
 		MaxReplicaLag: s.config.Internal.MaxReplicaLag,
 		Slow:          s.isSlow,
-		Unreachable:   s.isUnreachable,
+		CannotLead:    s.cannotLead,
 		ScrubInterval: s.config.Internal.ScrubEvery,
 	})
 	s.Forward = forward.New(forward.Config{Leader: s.Replicas, Image: s.Image, Changed: s.Replicas.Watch, MinInsync: controller.MinInsync, Full: s.isFull, Logger: s.log})

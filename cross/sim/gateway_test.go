@@ -176,7 +176,7 @@ func (g *gateway) apply(img *metadata.Image) {
 // open creates the replica from the data on disk.
 func (g *gateway) open() {
 	c := g.disk
-	options := replica.Options{Self: g.id, MaxReplicaLag: g.s.MaxLag, Unreachable: g.isUnreachable}
+	options := replica.Options{Self: g.id, MaxReplicaLag: g.s.MaxLag, CannotLead: g.isUnreachable}
 	mutanttest.Disable(&options, g.s.Rules)
 	g.part = replica.NewPartition(partition, &c.log, c.highWatermark, options)
 	producers := replica.NewProducers()

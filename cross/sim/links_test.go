@@ -48,7 +48,7 @@ func (s *Simulation) unreached(g *gateway) (names []string) {
 	return names
 }
 
-// isUnreachable implements replica.Options.Unreachable.
+// isUnreachable implements replica.Options.CannotLead.
 func (g *gateway) isUnreachable(n metadata.NodeID) bool {
 	return g.s.link.blocks(g, g.s.byID(n)) && len(g.s.unreached(g)) > 0
 }

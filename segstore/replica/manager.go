@@ -46,7 +46,7 @@ type Config struct {
 	EffectiveConfig func(metadata.StreamConfig) metadata.StreamConfig
 	MaxReplicaLag   time.Duration
 	Slow            func(metadata.NodeID) bool // see Options
-	Unreachable     func(metadata.NodeID) bool // see Options
+	CannotLead      func(metadata.NodeID) bool // see Options
 	ScrubInterval   time.Duration              // how long one scrub of all replicas takes; 0 disables scrubbing
 	// Standalone is set on a standalone gateway, which can never have followers. Its logs are not replicated,
 	// MinInsync is ignored, and Peers may be nil.

@@ -181,8 +181,8 @@ type Options struct {
 	Slow func(metadata.NodeID) bool
 	// Fenced, if non-nil, reports whether the controller has fenced a gateway.
 	Fenced func(metadata.NodeID) bool
-	// Unreachable, if non-nil, reports whether a gateway is alive but cannot be reached from this one.
-	Unreachable func(metadata.NodeID) bool
+	// CannotLead, if non-nil, reports whether a gateway is alive, but cannot be reached from this one or cannot write.
+	CannotLead func(metadata.NodeID) bool
 	// Standalone is set if there can never be followers. A leader then keeps its epoch after a failed write.
 	Standalone bool
 }
@@ -539,9 +539,9 @@ func (p *Partition) Fetch(now time.Duration, node metadata.NodeID, incarnation u
 	}
 	if p.followerIsAhead(node, req) {
 		resp.Err = fmt.Errorf("%w anymore: the follower has records that this log lacks", ErrNotLeader)
-		// An unreachable follower would be elected only to lose leadership again. Instead, let it drop out of
-		// the ISR as if it had stopped fetching.
-		if p.opt.Unreachable == nil || !p.opt.Unreachable(node) {
+		// A follower that cannot lead would be elected only to lose leadership again. Instead, let it drop out
+		// of the ISR as if it had stopped fetching.
+		if p.opt.CannotLead == nil || !p.opt.CannotLead(node) {
 			f.lastCaughtUp = now
 			fx.Elect = p.requestElection(now, node)
 		}

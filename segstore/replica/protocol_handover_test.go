@@ -108,7 +108,7 @@ func TestIsolatedLeaderKeepsSuccessors(t *testing.T) {
 func TestRecoveringLeaderDropsUnreachableFollower(t *testing.T) {
 	site := newManualSite(t)
 	b := site.gateways[B]
-	b.opt.Unreachable = func(n metadata.NodeID) bool { return n == A }
+	b.opt.CannotLead = func(n metadata.NodeID) bool { return n == A }
 	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
 	site.replicate(1, A, B)
 	site.write(A, 1)
