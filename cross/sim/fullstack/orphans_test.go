@@ -46,8 +46,7 @@ func (s *site) joinWithBacklog() (next func()) {
 	endOutage, endOwnOutage := s.cutUplinks(s.gateways[:len(s.gateways)-1]...), s.cutUplinks(g)
 	g.seedBacklog()
 	return func() {
-		hasSlowDisk := slices.Max(s.flushTimes) > healthyFlushTime // it may stay out of the ISR
-		if s.pick(2) == 0 || hasSlowDisk {
+		if s.pick(2) == 0 || s.hasSlowDisk() { // a slow disk may stay out of the ISR
 			time.Sleep(s.upTo(time.Second))
 			g.crash(true)
 			g.boot()

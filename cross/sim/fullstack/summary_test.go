@@ -30,8 +30,8 @@ func (s *site) checkSummary() {
 	}
 	began := time.Now()
 	own := observer.document()
-	if !observer.knowsWhoIsUp(own) {
-		s.count("summaries not checked because gossip lags")
+	if !observer.isInformed(own) {
+		s.count("summaries not checked because gossip or Raft lags")
 		return
 	}
 	var others []*api.Document
@@ -39,8 +39,8 @@ func (s *site) checkSummary() {
 	for _, g := range s.gateways {
 		if p := observer.reach(g); p != nil && p != observer {
 			d := p.document()
-			if !p.knowsWhoIsUp(d) {
-				s.count("summaries not checked because gossip lags")
+			if !p.isInformed(d) {
+				s.count("summaries not checked because gossip or Raft lags")
 				return
 			}
 			others = append(others, d)
@@ -120,24 +120,30 @@ func (s *site) alarms() (all []api.ActiveWarning) {
 		if p == nil {
 			continue
 		}
-		all = append(all, p.document().Health...)
+		all = append(all, slices.DeleteFunc(p.document().Health, g.isWarranted)...)
 	}
-	return slices.DeleteFunc(all, func(w api.ActiveWarning) bool { return w.Severity == api.Info || s.isWarranted(w) })
+	return all
 }
 
 // isWarranted reports whether a warning is true although the site has settled.
-func (s *site) isWarranted(w api.ActiveWarning) bool {
+func (g *gateway) isWarranted(w api.ActiveWarning) bool {
+	s := g.s
 	switch w.Code {
+	case api.ClockWrong:
+		return g.clockError != 0
+	case api.StateLost: // a reader on site has fallen behind a retention of seconds
+		isExpired := strings.Contains(w.Detail, "deleted by retention") || strings.Contains(w.Detail, "offset out of range")
+		return isExpired && s.stream.RetentionTime < time.Minute && strings.Contains(w.Detail, "partition="+s.stream.Name)
 	case api.AnonymousListener, api.DevicesOffline: // the publishers have no passwords, and leave without a DISCONNECT
 		return true
-	case api.DiskFailing: // an idle gateway remembers its last flushes for five minutes
-		return slices.Max(s.flushTimes) > healthyFlushTime && strings.HasPrefix(w.Detail, "A flush ")
+	case api.DiskFailing: // see slowDiskMemory
+		return s.hasSlowDisk() && strings.HasPrefix(w.Detail, "A flush ")
 	case api.CommandsUndelivered: // checkCommands compares each receipt
 		return s.hasCommands
 	case api.ConfigInvalid: // only the local configs are changed
 		return s.config.redirected && strings.Contains(w.Detail, "disagree about the options of "+s.stream.Name+".")
 	}
-	return false
+	return w.Severity == api.Info
 }
 
 // countCopies returns, for each acknowledged record, the number of running gateways that have it. seesAll
@@ -215,9 +221,11 @@ func (p *process) document() (d *api.Document) {
 	return d
 }
 
-// knowsWhoIsUp reports whether gossip has told a gateway which others it can reach. Its status can't be right before that.
-func (p *process) knowsWhoIsUp(d *api.Document) bool {
-	return d != nil && !slices.ContainsFunc(d.Site.Members, func(m api.Member) bool {
+// isInformed reports whether gossip has told a gateway which others it can reach, and Raft, if it can, what is
+// committed. Its status can't be right before that.
+func (p *process) isInformed(d *api.Document) bool {
+	awaitsImage := p.hasQuorum() && p.site.Image().Index < p.s.image().Index
+	return d != nil && !awaitsImage && !slices.ContainsFunc(d.Site.Members, func(m api.Member) bool {
 		isUp := m.State == api.MemberAlive || m.State == api.MemberSuspect
 		return isUp != (p.reach(p.s.gatewayNamed(m.Name)) != nil)
 	})

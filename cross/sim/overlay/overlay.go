@@ -73,8 +73,13 @@ var standardEdits = []Edit{
 	Prepend("runtime/rand.go", "bootstrapRand", "return simNext(&simBootstrap)"),
 	{"internal/runtime/maps/*.go", `\b(\w+)\.Hasher\(`, "simHash($1, "},
 
-	// The seed drives map order, math/rand, select, and the order of timers that are due at the same instant.
-	Prepend("runtime/rand.go", "rand", "if getg().bubble != nil { return simRand() }"),
+	// Processors with and without AES instructions choose the same algorithms.
+	{"runtime/alg.go", `cpu\.\w+\.HasAES`, "false"},
+	{"crypto/tls/cipher_suites.go", `hasAESGCMHardwareSupport =`, "$0 true ||"},
+
+	// The seed drives map order, math/rand, select, and the order of timers that are due at the same instant. The maps
+	// that packages create before that are the same in each process.
+	Prepend("runtime/rand.go", "rand", "if gp := getg(); gp.bubble != nil || gp == gp.m.curg { return simRand() }"),
 	{"runtime/select.go", `\bcheaprandn\(`, "simRandN("},
 	{"runtime/time.go", `\bcheaprand\(\)`, "uint32(simRand())"},
 
@@ -139,7 +144,6 @@ func Env(seed uint64) []string {
 		fmt.Sprint("SCHEDULER_SEED=", seed),
 		"GOMAXPROCS=1",
 		"GOGC=off",
-		"GODEBUG=cpu.aes=off", // processors with and without AES instructions would hash differently
 		"TZ=UTC",
 	}
 }
