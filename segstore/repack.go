@@ -91,6 +91,7 @@ type repacker struct {
 
 	// The following fields are guarded by lock.
 	nextNumber    uint32
+	failedToWrite bool          // the last failure was not caused by one segment
 	retryAt       time.Duration // Clock.Mono
 	urgentRetryAt time.Duration // like retryAt, but for a full disk, which rejects records until then
 	// deleteDidNotHelp is set if the file system was still full after a slot was deleted, which means that root
@@ -235,6 +236,9 @@ func (r *repacker) repackOnce(ctx context.Context, isUrgent bool) bool {
 			from = pass[len(pass)-1].seg.id + 1
 		}
 	}
+	if r.failedToWrite && !isUrgent { // nothing is left to retry, for example because the backlog was drained
+		r.failure.Store(nil)
+	}
 	return false
 }
 
@@ -248,7 +252,9 @@ func (r *repacker) recordResult(ctx context.Context, err error) {
 	case errors.Is(err, ErrFull), noSpace(err): // the estimate was too low, or a lane took the space; a full store is reported elsewhere
 		r.backOff(r.clock.Mono(), retentionInterval)
 	default:
-		if _, segmentSpecific := errors.AsType[*sourceError](err); !segmentSpecific {
+		_, segmentSpecific := errors.AsType[*sourceError](err)
+		r.failedToWrite = !segmentSpecific
+		if r.failedToWrite {
 			r.backOff(r.clock.Mono(), repackRetry)
 		}
 		text := err.Error()

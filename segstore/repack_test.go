@@ -467,6 +467,22 @@ func TestFailedRepacking(t *testing.T) {
 	}
 }
 
+// A failure is no longer reported once the records that could not be repacked have expired.
+func TestRepackingFailureEndsWithBacklog(t *testing.T) {
+	b := newBacklog(t, 64, func(c *metadata.StreamConfig) { c.RetentionTime = time.Minute })
+	b.faults.Inject(vfstest.Rule{Op: vfstest.OpCreate, Path: "*.pack.tmp"})
+	b.trickle(200)
+	b.settle()
+	if b.Stats().RepackError == "" {
+		t.Fatal("no failure is reported")
+	}
+	b.first().Release(b.first().EndOffset())
+	b.settle()
+	if failure := b.Stats().RepackError; failure != "" {
+		t.Errorf("without a backlog, the store still reports %q", failure)
+	}
+}
+
 // A disk that filled up while repacking was failing accepts records again within seconds of recovering.
 func TestFullDiskRetriesRepackingSoon(t *testing.T) {
 	runLong(t)
