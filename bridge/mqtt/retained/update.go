@@ -194,7 +194,7 @@ func (i *Index) update(ctx context.Context, log *segstore.Log, g *progress) erro
 	}
 	for g.next < log.HighWatermark() && ctx.Err() == nil {
 		g.gapEnd = max(g.gapEnd, i.findGap(log, g.next))
-		found, next, err := i.collect(log.Partition(), log, g.next, log.HighWatermark())
+		found, next, err := i.collect(log.Partition(), repairingLog{log, i}, g.next, log.HighWatermark())
 		if err != nil {
 			return err
 		}
@@ -205,6 +205,24 @@ func (i *Index) update(ctx context.Context, log *segstore.Log, g *progress) erro
 	}
 	g.since = time.Time{}
 	return ctx.Err()
+}
+
+// repairingLog is a local log whose damaged records are read as a subscriber would, which fetches them from other replicas.
+type repairingLog struct {
+	*segstore.Log
+	index *Index
+}
+
+func (l repairingLog) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
+	out, err := l.Log.Read(offset, buf, maxSize)
+	if _, isDamaged := errors.AsType[*segstore.CorruptError](err); !isDamaged {
+		return out, err
+	}
+	replicated, err := l.index.c.Logs(l.Partition())
+	if err != nil {
+		return buf, err
+	}
+	return replicated.Read(offset, buf, maxSize)
 }
 
 // collector gathers the last retained message of each topic in part of a log.
