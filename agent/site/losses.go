@@ -121,11 +121,11 @@ func (s *ReplicatedSite) withdrawLoss(ctx context.Context) {
 
 // unreplicated returns the current value for metadata.Member.Unreplicated.
 func (s *ReplicatedSite) unreplicated() int64 {
-	return s.uplink.DeadLettered() + UnadoptedBacklog(s.store, s.Quorum.Image())
+	return s.uplink.DeadLettered() + unadoptedBacklog(s.store, s.Quorum.Image())
 }
 
-// UnadoptedBacklog returns the number of undrained records in a store's orphaned logs that the site has not adopted.
-func UnadoptedBacklog(store *segstore.Store, image *metadata.Image) (records int64) {
+// unadoptedBacklog returns the number of undrained records in a store's orphaned logs that the site has not adopted.
+func unadoptedBacklog(store *segstore.Store, image *metadata.Image) (records int64) {
 	for _, log := range store.Logs() {
 		name := log.Partition().Stream
 		if !metadata.IsOrphan(name) || image.Streams[name] != nil {

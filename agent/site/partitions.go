@@ -8,36 +8,25 @@ import (
 	"time"
 
 	"cistern/agent/api"
+	"cistern/agent/config"
 	"cistern/bridge/drain"
 	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
-	"cistern/segstore"
 	"cistern/segstore/forward"
 	"cistern/segstore/replica"
 )
 
-// Partitions describes where the records of a site's partitions are, as far as one gateway knows. The health
-// summary is computed from this description. It depends on neither gossip nor Raft, so that the simulator can
-// check it.
-type Partitions struct {
-	Gateway   string // the gateway's name
-	Store     *segstore.Store
-	Replicas  *replica.Manager
-	Expect    int // bootstrap_expect
-	HasUplink bool
-}
-
-// Describe adds replicas, waiting records and the site's losses to d, which must already contain the streams
-// and the site's members.
-func (ps *Partitions) Describe(d *api.Document, image *metadata.Image, waiting []forward.PartitionStatus) {
+// describeCopies adds replicas, waiting records and the site's losses to d, which must already contain the streams
+// and the site's members. The health summary is computed from this description.
+func (s *ReplicatedSite) describeCopies(d *api.Document, image *metadata.Image, waiting []forward.PartitionStatus) {
 	describeUnacked(d, waiting, image)
-	ps.describePartitions(d, image)
+	s.describePartitions(d, image)
 	for i := range d.Site.Members {
 		d.Site.Members[i].Unreplicated = image.Members[d.Site.Members[i].ID].Unreplicated
 	}
-	isInStorage := func(l metadata.Loss) bool { return l.Store == diskID(ps.Store) && l.Cause != metadata.LossRolledBack }
+	isInStorage := func(l metadata.Loss) bool { return l.Store == diskID(s.store) && l.Cause != metadata.LossRolledBack }
 	d.Site.Losses = slices.DeleteFunc(slices.Clone(image.Losses), isInStorage)
 }
 
@@ -84,18 +73,18 @@ func unackedReason(p *forward.PartitionStatus, image *metadata.Image, site *api.
 }
 
 // describePartitions adds the replicas of each partition.
-func (ps *Partitions) describePartitions(d *api.Document, image *metadata.Image) {
+func (s *ReplicatedSite) describePartitions(d *api.Document, image *metadata.Image) {
 	views := map[metadata.PartitionID]replica.View{}
-	for _, v := range ps.Replicas.Views() {
+	for _, v := range s.Replicas.Views() {
 		views[v.Partition] = v
 	}
 	for stream, p := range d.Partitions() {
 		id := stream.ID(p)
 		adopted := metadata.IsAdopted(stream.Name) && image.Partition(id) != nil
 		if stream.Origin != "" && !adopted {
-			c, _ := ps.Store.Stream(stream.Name)
-			p.Replication = ps.orphanReplication()
-			p.WantedCopies = controller.Replicas(c, max(len(image.Members), ps.Expect))
+			c, _ := s.store.Stream(stream.Name)
+			p.Replication = s.orphanReplication()
+			p.WantedCopies = controller.Replicas(c, max(len(image.Members), s.expect()))
 			continue
 		}
 		if state := image.Partition(id); state != nil {
@@ -112,17 +101,17 @@ func (ps *Partitions) describePartitions(d *api.Document, image *metadata.Image)
 			p.Paused = true
 		}
 		if v, ok := views[id]; ok {
-			ps.describeView(p, &v, image)
+			s.describeView(p, &v, image)
 			p.Reason = cmp.Or(v.Broken, p.Reason)
 		}
 	}
 }
 
 // orphanReplication describes an orphaned partition, whose only replica is on this gateway.
-func (ps *Partitions) orphanReplication() api.Replication {
-	name := ps.Gateway
+func (s *ReplicatedSite) orphanReplication() api.Replication {
+	name := s.name
 	r := api.Replication{Role: api.RoleLeader, Leader: name, Replicas: []string{name}, ISR: []string{name}, MinInsync: 1}
-	if ps.HasUplink {
+	if s.config.Uplink.Upstream() != config.UpstreamNone {
 		r.Drainer = name
 	}
 	return r
@@ -160,7 +149,7 @@ func awaitedLast(p *metadata.PartitionState, image *metadata.Image) string {
 }
 
 // describeView adds the state of this gateway's replica.
-func (ps *Partitions) describeView(p *api.Partition, v *replica.View, image *metadata.Image) {
+func (s *ReplicatedSite) describeView(p *api.Partition, v *replica.View, image *metadata.Image) {
 	r := &p.Replication
 	if v.Role != replica.RoleIdle {
 		r.Role = v.Role.String()
@@ -178,7 +167,7 @@ func (ps *Partitions) describeView(p *api.Partition, v *replica.View, image *met
 			one.LagIsBound = false
 		}
 		if f.CaughtUp > 0 {
-			one.CaughtUp = max(0, ps.Replicas.Since(f.CaughtUp).Seconds())
+			one.CaughtUp = max(0, s.Replicas.Since(f.CaughtUp).Seconds())
 		}
 		r.Followers = append(r.Followers, one)
 	}

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"cistern/agent/api"
-	"cistern/agent/config"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
@@ -35,8 +34,7 @@ func (s *ReplicatedSite) Describe(d *api.Document, addStreams func(*api.Document
 	if d.Site.Quorum.Removed {
 		d.MQTT.Listeners = []api.Listener{} // closed: see WhileMember
 	}
-	partitions := Partitions{Gateway: s.name, Store: s.store, Replicas: s.Replicas, Expect: s.expect(), HasUplink: s.config.Uplink.Upstream() != config.UpstreamNone}
-	partitions.Describe(d, image, f.Partitions)
+	s.describeCopies(d, image, f.Partitions)
 	if l, ok := s.pendingRollback(); ok && !slices.Contains(d.Site.Losses, l) {
 		d.Site.Losses = append(d.Site.Losses, l)
 	}

@@ -161,10 +161,6 @@ func (s *Server) accept(ctx context.Context, l *listener, socket net.Listener) {
 	}
 }
 
-// ServeConn serves a connection that did not come from a listener, such as a pipe in a simulation. It does
-// not block. The client may be anonymous.
-func (s *Server) ServeConn(nc net.Conn) { s.handleConn(nc, &listener{anonymous: true}) }
-
 // handleConn starts serving a new connection, or closes it if a limit has been reached.
 func (s *Server) handleConn(nc net.Conn, l *listener) {
 	if !s.failures.Allows(addressOf(nc.RemoteAddr()), time.Now()) {
