@@ -1,13 +1,18 @@
-// Package fullstack simulates a site with the real core components wired together. It finds integration bugs
-// between components that each behave correctly when tested against a model of their neighbors.
+// Package fullstack simulates a site of whole gateways. Each runs agent.Run on a config file, with the real Raft, memberlist,
+// TLS and MQTT server, so it finds bugs between parts that are each correct by themselves. The product has no hooks
+// for it: package overlay replaces the kernel, and taps_test.go lists the few statements that are inserted at compile time.
 //
-//	devices ─▶ ingest ─┐                                      ┌─▶ drain ─▶ kafkasink ─▶ kfake
-//	table ───▶ ingest ─┼─▶ forward ─▶ replica ─▶ segstore ────┤     ▲
-//	Kafka clients ─────┘                 ▲                    │  agent/uplink
-//	                                     └── controller ◀─────┴─────┘
+// These are stand-ins:
 //
-// Only the clock (testing/synctest), the network, the disks, Raft and the failure detector are simulated. A
-// seed determines the site, its clients and its faults. A run has either a site of one to five gateways or a
+//   - The sockets (network_test.go) have no flow control, options or epoll. There is no mDNS and no virtual IP.
+//   - The journal is on vfstest.PowerCut. Other files, including Raft's, are real: they are slow and stall, but never fail or lose
+//     a write. Their flushes take at most 0.4 s, because Raft elects no leader on slower disks.
+//   - The upstream is kfake. There are no bridges and no board.
+//   - Kafka clients and devices with QoS 2 call the write path directly. One device per gateway publishes over MQTT.
+//   - The operator edits local configs, and never rolls out a site config.
+//   - A gateway opens its parts in no time, so no fault interrupts that.
+//
+// A seed determines the site, its clients and its faults. A run has either a site of one to five gateways or a
 // standalone gateway. After the faults, and in half of the runs after a clean shutdown of the whole site, a
 // minority of the gateways stays dead. The others must keep acknowledging and draining, without being delayed
 // by a stuck stream (liveness_test.go). At the end, all faults are repaired. The upstream must then have
@@ -21,11 +26,11 @@
 // stream: see streams_test.go.
 //
 // A third of the seeds keep their records on small disks, which causes repacking. Half of the seeds send
-// commands from the upstream. Those runs also include the MQTT server, with devices that roam and fail, a
-// logger, a local publisher, and clocks that are off by days. Each delivery receipt is compared with what the
+// commands from the upstream. Those runs also have subscribers that roam and fail, a
+// logger, a local publisher, and clocks that are wrong. Each delivery receipt is compared with what the
 // device saw; see commands_test.go.
 //
-// The components run in their own goroutines. Package overlay lets the seed schedule them, so a seed replays
+// Package overlay lets the seed schedule all goroutines, so a seed replays
 // exactly until the code changes. The first ten seeds of a range run twice to check that. A violation prints the
 // command that repeats it, and saves the gateways' logs. Seeds run only on request, because the first build takes minutes:
 //
@@ -33,7 +38,8 @@
 //	CISTERN_SIM_SEED=7 go test -count=1 -v ./cross/sim/fullstack      one seed
 //
 // CISTERN_SIM_BASE sets the first seed of the range. With CISTERN_SIM_FAULT="kill,new disk",
-// each seed has those faults if it can. Add -timeout 0 for more than a few hundred seeds.
+// each seed has those faults if it can. A seed takes about 4 s of CPU time and up to a few GB, so add
+// -timeout 0 for more than 200.
 //
 // The output ends with how often each fault occurred and each excuse applied. Add an excuse only for a run that
 // replays, with a test of what it still rejects (oracle_test.go), and delete one that applies in none of 10,000 seeds.
