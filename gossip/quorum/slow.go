@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"cistern/gossip"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
@@ -39,7 +41,9 @@ func (k *Keeper) adaptTimeouts(members []gossip.Member) {
 		}
 	}
 	hasMajority := len(trips) > len(voters)/2
-	if leader, _ := q.Leader(); leader != "" || !hasMajority {
+	leader, _ := q.Leader()
+	hasLeader := leader != "" && q.raft.State() != raft.Candidate
+	if hasLeader || !hasMajority {
 		k.electingSince = time.Time{}
 	} else if k.electingSince.IsZero() {
 		k.electingSince = time.Now()
@@ -49,7 +53,7 @@ func (k *Keeper) adaptTimeouts(members []gossip.Member) {
 	}
 	slices.Sort(trips)
 	extra := (4 * trips[len(voters)/2]).Truncate(q.c.Profile.Election)
-	if !k.electingSince.IsZero() && time.Since(k.electingSince) > q.c.Profile.RPC {
+	if k.isElectionOverdue() {
 		extra += q.c.Profile.RPC
 	}
 	if c := q.raft.ReloadableConfig(); c.ElectionTimeout != q.c.Profile.Election+extra {
@@ -58,6 +62,10 @@ func (k *Keeper) adaptTimeouts(members []gossip.Member) {
 			k.Logger.Warn("failed to adapt the raft timeouts", "error", err)
 		}
 	}
+}
+
+func (k *Keeper) isElectionOverdue() bool {
+	return !k.electingSince.IsZero() && time.Since(k.electingSince) > k.Quorum.c.Profile.RPC
 }
 
 // unableToReach returns the live gateways that cannot connect to the named gateway's site port.
@@ -84,6 +92,12 @@ func unableToReach(name string, members []gossip.Member) (names []string) {
 // leadership would just keep rotating.
 func (k *Keeper) replaceLeader(members []gossip.Member) {
 	leader, self := k.Quorum.Leader()
+	if leader != "" && k.isElectionOverdue() {
+		// A heartbeat arrived just after Suspect had made this gateway a candidate. Raft then never forgets that leader,
+		// and denies all other candidates its vote.
+		k.Quorum.Suspect(leader)
+		return
+	}
 	at := slices.IndexFunc(members, func(m gossip.Member) bool { return m.Name == leader })
 	if self || at < 0 {
 		return

@@ -3,9 +3,13 @@ package quorum
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"cistern/gossip"
+	"cistern/gossip/metadata"
 )
 
 // The raft leader's disk suddenly takes seconds per flush. Another gateway takes over within 2 s, provided
@@ -85,4 +89,65 @@ func TestSlowDisksElectLeader(t *testing.T) {
 		s.nodes[first].crash()
 		s.leader(s.others(first)...)
 	})
+}
+
+// A candidate hears the leader's last heartbeat while it writes its term. Its log is too short to win, and the other
+// survivor needs its vote.
+func TestCandidateForgetsDeadLeader(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newFormedSite(t, "a", "b", "c")
+		first := s.leader()
+		candidate := s.nodes[s.others(first)[0]]
+		candidate.flush.Store(int64(900 * time.Millisecond))
+		candidate.q.Suspect(first)
+		s.await("a candidate", func() bool { return candidate.q.raft.State() == raft.Candidate })
+		heartbeat := &raft.AppendEntriesRequest{RPCHeader: rpcHeader, Term: candidate.q.raft.CurrentTerm()}
+		heartbeat.ID = []byte(first)
+		heartbeat.Addr = []byte(first)
+		candidate.q.trans.heartbeats.handler(raft.RPC{Command: heartbeat, RespChan: make(chan raft.RPCResponse, 1)})
+		s.propose(first, putStream("missed"))
+		s.nodes[first].crash()
+		candidate.flush.Store(0)
+		s.leader(s.others(first)...)
+	})
+}
+
+func TestReelectedLeaderIsLeftAlone(t *testing.T) {
+	earlier := challenge{"a", 7, time.Now()}
+	for name, test := range map[string]struct {
+		next challenge
+		want bool
+	}{
+		"it has won again":     {challenge{"a", 9, earlier.at}, true},
+		"no election was held": {challenge{"a", 7, earlier.at}, false},
+		"another one has won":  {challenge{"b", 9, earlier.at}, false},
+		"much later":           {challenge{"a", 9, earlier.at.Add(challengeRetry)}, false},
+	} {
+		if got := test.next.repeats(earlier); got != test.want {
+			t.Errorf("%s: got %t, want %t", name, got, test.want)
+		}
+	}
+}
+
+func TestUndoneElectionWaits(t *testing.T) {
+	id := metadata.PartitionID{Stream: "s"}
+	for name, test := range map[string]struct {
+		leader, next metadata.NodeID
+		ago          time.Duration
+		wantChanges  int
+	}{
+		"just undone":      {2, 1, 0, 0},
+		"undone earlier":   {2, 1, electRetry, 1},
+		"another gateway":  {2, 3, 0, 1},
+		"without a leader": {metadata.NoNode, 1, 0, 1},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			k := &Keeper{elected: map[election]time.Time{{id, 1}: time.Now().Add(-test.ago)}}
+			img := &metadata.Image{Streams: map[string]*metadata.StreamState{"s": {Partitions: []metadata.PartitionState{{Leader: test.leader}}}}}
+			got := k.withoutRepeatedElections(img, []metadata.Change{{Elect: &metadata.Elect{Partition: id, Node: test.next}}})
+			if len(got) != test.wantChanges {
+				t.Errorf("%s: got %d changes, want %d", name, len(got), test.wantChanges)
+			}
+		})
+	}
 }

@@ -55,10 +55,10 @@ func (q *Quorum) replaceLeader(r *raft.Raft, name string) {
 func (q *Quorum) isNext(r *raft.Raft, name string) bool {
 	_, leader := r.LeaderWithID()
 	switch {
-	case r.State() != raft.Follower:
-		return false
 	case leader != "":
 		return string(leader) == name
+	case r.State() != raft.Follower:
+		return false
 	}
 	voted, err := q.store.GetUint64(keyLastVoteTerm)
 	return err == nil && voted < r.CurrentTerm()
