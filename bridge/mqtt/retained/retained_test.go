@@ -1,6 +1,7 @@
 package retained
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -18,6 +19,7 @@ import (
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
+	"cistern/gossip/base/await"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/base/testsize"
 	"cistern/gossip/metadata"
@@ -604,6 +606,32 @@ func TestNewLeaderUpdatesImmediately(t *testing.T) {
 		time.Sleep(2 * checkInterval)
 		if _, messages, _ := s.counts(); messages != 2 {
 			t.Errorf("the table has %d messages, want 2", messages)
+		}
+	})
+}
+
+// The leader's disk has damaged a retained message before it has reached the table. Another replica has it.
+func TestDamagedRecordIsNotSkipped(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		other := newSite(t)
+		defer other.close()
+		s.replica = other.store
+		other.publish(0, "valve", "half open")
+		s.publish(0, "valve", "half open")
+
+		f, err := s.disk.Open("store/segments/00000000.seg")
+		await.NoError(t, err)
+		content := make([]byte, 64<<10)
+		_, err = f.ReadAt(content, 0)
+		await.NoError(t, err)
+		_, err = f.WriteAt([]byte("rot"), int64(bytes.Index(content, []byte("half open"))))
+		await.NoError(t, err)
+
+		g := s.start("a")
+		defer g.stop()
+		time.Sleep(2 * updateInterval)
+		if _, messages, _ := s.counts(); messages != 1 || len(s.incidents()) > 0 {
+			t.Errorf("the table has %d messages, want 1; incidents: %q", messages, s.incidents())
 		}
 	})
 }

@@ -33,6 +33,7 @@ type site struct {
 	t         *testing.T
 	disk      *vfstest.PowerCut
 	store     *segstore.Store
+	replica   *segstore.Store // if set, subscribers read this copy of store
 	records   *ingest.Accumulator
 	leader    atomic.Pointer[string] // leader of all partitions
 	principal quota.Principal        // principal of the messages published next
@@ -105,6 +106,9 @@ func (s *site) close() {
 func (s *site) log(p metadata.PartitionID) (fanout.Log, error) {
 	if s.down.Load() {
 		return nil, errors.New("no gateway is responding")
+	}
+	if s.replica != nil {
+		return s.replica.Log(p), nil
 	}
 	return s.store.Log(p), nil
 }
