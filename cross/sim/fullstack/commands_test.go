@@ -178,12 +178,14 @@ func (r *commandReader) Deliver(batches []*replica.Append) {
 }
 
 // reachesISR reports whether the process is connected to an in-sync replica of a partition, which may be its own.
-// Another process refuses reads once it is stopped, although a slow disk can delay its exit by many seconds.
+// Another process refuses reads until it has registered, and once it is stopped,
+// although a slow disk can delay its exit by many seconds.
 func (p *process) reachesISR(id metadata.PartitionID) bool {
 	image := p.s.image()
 	isConnected := func(n metadata.NodeID) bool {
 		other := p.reach(p.s.gatewayOf(image.Members[n]))
-		return other == p || (other != nil && !other.hasStoppedReplicas)
+		servesReads := other != nil && !other.hasStoppedReplicas && !image.Members[n].Fenced
+		return other == p || servesReads
 	}
 	state := image.Partition(id)
 	return p.s.standalone || (state != nil && slices.ContainsFunc(state.ISR, isConnected))

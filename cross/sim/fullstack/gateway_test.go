@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"cistern/agent"
@@ -140,10 +141,10 @@ func (p *process) main() {
 	if !p.crash(false) || p.ctx.Err() != nil { // a broken or stalled disk makes a stop unclean
 		return
 	}
-	if !errors.Is(err, hostprocess.ErrRestart) {
+	if !errors.Is(err, hostprocess.ErrRestart) && !errors.Is(err, syscall.EIO) {
 		panic(fmt.Sprintf("gateway %s has failed: %v", p.g.name, err))
 	}
-	p.s.count("gateways that restarted themselves")
+	p.s.count("gateways that exited and were restarted")
 	p.g.exec()
 }
 

@@ -131,9 +131,10 @@ func (g *gateway) isWarranted(w api.ActiveWarning) bool {
 	switch w.Code {
 	case api.ClockWrong:
 		return g.clockError != 0
-	case api.StateLost: // a reader on site has fallen behind a retention of seconds
+	case api.StateLost: // drained records were deleted before a reader on site got to them
 		isExpired := strings.Contains(w.Detail, "deleted by retention") || strings.Contains(w.Detail, "offset out of range")
-		return isExpired && s.stream.RetentionTime < time.Minute && strings.Contains(w.Detail, "partition="+s.stream.Name)
+		expiresEarly := s.stream.RetentionTime < time.Minute || s.diskBytes <= 2<<20
+		return isExpired && expiresEarly && strings.Contains(w.Detail, "partition="+s.stream.Name)
 	case api.AnonymousListener, api.DevicesOffline: // the publishers have no passwords, and leave without a DISCONNECT
 		return true
 	case api.DiskFailing: // see slowDiskMemory
