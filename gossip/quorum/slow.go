@@ -105,7 +105,7 @@ func (k *Keeper) replaceLeader(members []gossip.Member) {
 	if !shouldReplace(k.Quorum.c.Name, members[at], members, voterNames(k.Quorum.Servers())) {
 		return
 	}
-	next := challenge{leader, k.Quorum.raft.CurrentTerm(), time.Now()}
+	next := challenge{leader, diskState(members[at]), k.Quorum.raft.CurrentTerm(), time.Now()}
 	isReachable := present(members[at]) && len(unableToReach(leader, members)) == 0
 	if isReachable && next.repeats(k.lastChallenge) {
 		return
@@ -117,6 +117,7 @@ func (k *Keeper) replaceLeader(members []gossip.Member) {
 // challenge is an attempt to replace a raft leader.
 type challenge struct {
 	leader string
+	disk   controller.Disk
 	term   uint64
 	at     time.Time
 }
@@ -125,9 +126,11 @@ type challenge struct {
 // others could never catch up if each new term were challenged at once.
 const challengeRetry = 30 * time.Second
 
-// repeats reports whether c is against a leader that has recently won the election after an earlier challenge.
+// repeats reports whether c is against a leader that has recently won the election after an earlier challenge, and whose
+// disk has become no worse.
 func (c challenge) repeats(earlier challenge) bool {
-	return c.leader == earlier.leader && c.term > earlier.term && c.at.Sub(earlier.at) < challengeRetry
+	hasWon := c.leader == earlier.leader && c.term > earlier.term
+	return hasWon && c.disk <= earlier.disk && c.at.Sub(earlier.at) < challengeRetry
 }
 
 // electRetry is how long the keeper waits before it elects the same partition leader again. A leader that has just started

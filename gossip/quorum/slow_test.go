@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"cistern/gossip"
+	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 )
 
@@ -113,15 +114,16 @@ func TestCandidateForgetsDeadLeader(t *testing.T) {
 }
 
 func TestReelectedLeaderIsLeftAlone(t *testing.T) {
-	earlier := challenge{"a", 7, time.Now()}
+	earlier := challenge{"a", controller.DiskSlow, 7, time.Now()}
 	for name, test := range map[string]struct {
 		next challenge
 		want bool
 	}{
-		"it has won again":     {challenge{"a", 9, earlier.at}, true},
-		"no election was held": {challenge{"a", 7, earlier.at}, false},
-		"another one has won":  {challenge{"b", 9, earlier.at}, false},
-		"much later":           {challenge{"a", 9, earlier.at.Add(challengeRetry)}, false},
+		"it has won again":     {challenge{"a", controller.DiskSlow, 9, earlier.at}, true},
+		"no election was held": {challenge{"a", controller.DiskSlow, 7, earlier.at}, false},
+		"another one has won":  {challenge{"b", controller.DiskSlow, 9, earlier.at}, false},
+		"its disk now hangs":   {challenge{"a", controller.DiskFailing, 9, earlier.at}, false},
+		"much later":           {challenge{"a", controller.DiskSlow, 9, earlier.at.Add(challengeRetry)}, false},
 	} {
 		if got := test.next.repeats(earlier); got != test.want {
 			t.Errorf("%s: got %t, want %t", name, got, test.want)

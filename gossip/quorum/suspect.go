@@ -55,7 +55,7 @@ func (q *Quorum) replaceLeader(r *raft.Raft, name string) {
 func (q *Quorum) isNext(r *raft.Raft, name string) bool {
 	_, leader := r.LeaderWithID()
 	switch {
-	case leader != "":
+	case leader != "": // even as a candidate, which then forgets that leader
 		return string(leader) == name
 	case r.State() != raft.Follower:
 		return false
