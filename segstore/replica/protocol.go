@@ -541,7 +541,7 @@ func (p *Partition) Fetch(now time.Duration, node metadata.NodeID, incarnation u
 		resp.Err = fmt.Errorf("%w anymore: the follower has records that this log lacks", ErrNotLeader)
 		// A follower that cannot lead would be elected only to lose leadership again. Instead, let it drop out
 		// of the ISR as if it had stopped fetching.
-		if p.opt.CannotLead == nil || !p.opt.CannotLead(node) {
+		if !p.cannotLead(node) {
 			f.lastCaughtUp = now
 			fx.Elect = p.requestElection(now, node)
 		}
@@ -853,14 +853,20 @@ func (p *Partition) isLagging(now time.Duration, f *followerProgress) bool {
 // committed record, whereas the leader's log contained all committed records when the epoch started.
 //
 // On slow disks, a follower can have reached the high watermark and still be lagging. It would soon be removed
-// again, so it joins only if nothing can be committed without it.
+// again, so it joins only if nothing can be committed without it. One that cannot write would only keep the controller
+// from replacing it.
 func (p *Partition) mayJoin(now time.Duration, n metadata.NodeID, f *followerProgress) bool {
-	if p.isLagging(now, f) && !p.isUnderMinISR() {
+	wouldHelp := func() bool { return p.isUnderMinISR() && !p.cannotLead(n) }
+	if p.isLagging(now, f) && !wouldHelp() {
 		return false
 	}
 	from := max(p.hw, p.epochStart)
 	caughtUp := f.end >= from && now-f.lastFetch <= p.opt.MaxReplicaLag
 	return caughtUp && f.incarnation == p.incarnations[n] && !p.isExcludedFromISR(now, n)
+}
+
+func (p *Partition) cannotLead(n metadata.NodeID) bool {
+	return p.opt.CannotLead != nil && p.opt.CannotLead(n)
 }
 
 // isExcludedFromISR reports whether a follower should be kept out of the ISR even if it has caught up.

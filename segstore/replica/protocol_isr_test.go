@@ -132,15 +132,17 @@ func TestSlowFollowerReplacesLaggingOne(t *testing.T) {
 // turn would cost a write to the site's metadata for each round trip.
 func TestLaggingFollowerDoesNotFlap(t *testing.T) {
 	for _, test := range []struct {
-		isr      []metadata.NodeID
-		wantJoin bool
+		isr                  []metadata.NodeID
+		writesFail, wantJoin bool
 	}{
-		{[]metadata.NodeID{A, B}, false},
-		{[]metadata.NodeID{A}, true}, // nothing can be committed without it
+		{[]metadata.NodeID{A, B}, false, false},
+		{[]metadata.NodeID{A}, false, true}, // nothing can be committed without it
+		{[]metadata.NodeID{A}, true, false},
 	} {
 		site := newManualSite(t)
 		site.state.Replicas = append(slices.Clone(test.isr), C) // with two replicas, none stays in the ISR as a successor
 		leader := site.gateways[A]
+		leader.opt.CannotLead = func(metadata.NodeID) bool { return test.writesFail }
 		site.elect(A, test.isr, allGateways...)
 		site.now += 2 * DefaultMaxReplicaLag
 		site.follow(A, test.isr[1:]...)
