@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -71,10 +72,8 @@ func NewTopic(name string) kafka.NewTopic {
 // session is the state of one call to Read.
 type session struct {
 	*Source
-	// sem is a semaphore that guards the other fields. It is not a mutex because it is held during requests,
-	// and a simulation's virtual time does not advance while a goroutine is blocked on a mutex.
-	sem chan struct{}
-	in  *downlink.Inbox
+	mu sync.Mutex // guards the other fields, and is held during requests
+	in *downlink.Inbox
 	// stored holds the positions that the site has stored. uncommitted is the subset that has not been
 	// committed to the group yet.
 	stored, uncommitted map[int32]downlink.Origin
@@ -95,13 +94,8 @@ func (s *Source) Read(ctx context.Context, in *downlink.Inbox) error {
 }
 
 func (s *Source) newSession(in *downlink.Inbox) *session {
-	return &session{Source: s, in: in, sem: make(chan struct{}, 1), hasCommitted: map[int32]bool{},
+	return &session{Source: s, in: in, hasCommitted: map[int32]bool{},
 		known: map[int32]downlink.History{}, stored: map[int32]downlink.Origin{}, uncommitted: map[int32]downlink.Origin{}}
-}
-
-func (s *session) lock() (unlock func()) {
-	s.sem <- struct{}{}
-	return func() { <-s.sem }
 }
 
 func (s *session) run(ctx context.Context) error {
@@ -235,7 +229,8 @@ func updateEnds(fetched []kafka.FetchResult, positions map[int32]*position, t ti
 // store stores the fetched commands and advances the positions past them.
 func (s *session) store(ctx context.Context, fetched []kafka.FetchResult, positions map[int32]*position) error {
 	defer updateEnds(fetched, positions, time.Now())
-	defer s.lock()()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	moved := map[int32]downlink.Origin{}
 	for _, f := range fetched {
 		at := positions[f.Partition]
@@ -267,7 +262,8 @@ func (s *session) store(ctx context.Context, fetched []kafka.FetchResult, positi
 
 // commitAll commits the positions in all partitions to the group.
 func (s *session) commitAll(ctx context.Context) {
-	defer s.lock()()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	maps.Copy(s.uncommitted, s.stored)
 	s.commitGroup(ctx)
 }
@@ -276,18 +272,18 @@ func (s *session) commitAll(ctx context.Context) {
 // for a while.
 func (s *session) retryCommits(ctx context.Context) error {
 	for backoff := (retry.Backoff{Min: groupTimeout, Max: metadataInterval}); backoff.Sleep(ctx) == nil; {
-		unlock := s.lock()
+		s.mu.Lock()
 		s.commitGroup(ctx)
 		if len(s.uncommitted) == 0 {
 			backoff.Reset()
 		}
-		unlock()
+		s.mu.Unlock()
 	}
 	return ctx.Err()
 }
 
 // commitGroup commits the uncommitted positions to the site's consumer group. Reading continues even if it
-// fails. The caller must hold the session's semaphore.
+// fails. The caller must hold s.mu.
 func (s *session) commitGroup(ctx context.Context) {
 	if len(s.uncommitted) == 0 {
 		return
