@@ -30,8 +30,7 @@
 //	CISTERN_SIM_SEED=7 go test -run TestSeed -v ./cross/sim   one seed, with every step
 //
 // Raft and the on-disk format are not simulated; they are tested in gossip/quorum and segstore. Package
-// fullstack simulates the protocol together with the components around it: the drain and an upstream, Kafka
-// clients, and a table.
+// fullstack simulates whole gateways.
 //
 // Start with Run in run_test.go.
 package sim

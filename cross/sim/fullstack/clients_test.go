@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"sync/atomic"
 	"time"
 
 	"cistern/bridge/status"
@@ -120,7 +119,7 @@ func (g *gateway) publishOverMQTT(ctx context.Context) {
 	if p == nil || p.config.removed {
 		return
 	}
-	c, _, err := s.connect(ctx, p, "sensor-"+g.name, false)
+	c, _, err := s.connect(p, "sensor-"+g.name, false)
 	if err != nil {
 		return
 	}
@@ -162,14 +161,15 @@ func (d device) Complete(n uint64, _ int64, err error) bool {
 // withdrawingDevice is the connection of a device with QoS 2. It implements ingest.Withdrawer.
 type withdrawingDevice struct {
 	device
-	ended atomic.Bool
+	ended bool
 }
 
 func (d *withdrawingDevice) Withdraws(stalled bool) bool {
-	if stalled && !d.ended.Swap(true) {
+	if stalled && !d.ended {
+		d.ended = true
 		d.p.s.count("connections with withdrawn records")
 	}
-	return d.ended.Load()
+	return d.ended
 }
 
 // withdrawingPublisher returns a function that publishes with QoS 2, reconnecting if its connection has
@@ -178,7 +178,7 @@ func withdrawingPublisher() func(*process) {
 	var d *withdrawingDevice
 	connections := 0
 	return func(p *process) {
-		if d == nil || d.p != p || d.ended.Load() {
+		if d == nil || d.p != p || d.ended {
 			d = &withdrawingDevice{device: device{p}}
 			connections++
 		}

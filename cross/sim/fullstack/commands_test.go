@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -84,7 +85,7 @@ func (m *sentMessage) final() (r downlink.Receipt, ok bool) {
 
 // traffic records everything that was sent to the devices and what they saw.
 type traffic struct {
-	busy chan struct{} // a semaphore held while the topic is modified; a mutex would stall virtual time
+	topicMu sync.Mutex // held while the topic is modified
 
 	sent           []*sentMessage
 	devices        []*subscriber
@@ -178,7 +179,7 @@ func (r *commandReader) Deliver(batches []*replica.Append) {
 }
 
 // reachesISR reports whether the process is connected to an in-sync replica of a partition, which may be its own.
-// Another process refuses reads until it has registered, and once it is stopped,
+// Another process refuses reads while it is fenced, and once it is stopped,
 // although a slow disk can delay its exit by many seconds.
 func (p *process) reachesISR(id metadata.PartitionID) bool {
 	image := p.s.image()
@@ -226,14 +227,13 @@ func (g watchedGate) record(m *record.Message, a mqtt.Admission) mqtt.Admission 
 }
 
 // startCommands sends commands and local messages until sending is canceled. The devices and the receipt
-// reader run until ctx is canceled.
-func (s *site) startCommands(ctx, sending context.Context) {
-	s.traffic.busy = make(chan struct{}, 1)
-	s.startDevices(ctx, sending)
+// reader keep running.
+func (s *site) startCommands(sending context.Context) {
+	s.startDevices(sending)
 	if !s.hasBacklog { // its uplink outage must last into the faults
 		s.awaitReader()
 	}
-	go s.readReceipts(ctx)
+	go s.readReceipts()
 	s.tester.Go(func() {
 		for retry.Sleep(sending, s.upTo(time.Second)) == nil {
 			d := s.traffic.devices[s.pick(3)]
@@ -262,8 +262,8 @@ func (s *site) awaitReader() {
 // one.
 func (s *site) sendCommand(topic string, to *subscriber, expiry int) *sentMessage {
 	c := &s.traffic
-	c.busy <- struct{}{}
-	defer func() { <-c.busy }()
+	c.topicMu.Lock()
+	defer c.topicMu.Unlock()
 	if expiry == 0 && to != nil && !to.hasSession {
 		expiry = 60 // otherwise, if its gateway dies, the command would not finish during the run
 	}
@@ -291,8 +291,8 @@ func (s *site) restoreCommands(*gateway, time.Duration) func() {
 		return nil
 	}
 	c := &s.traffic
-	c.busy <- struct{}{}
-	defer func() { <-c.busy }()
+	c.topicMu.Lock()
+	defer c.topicMu.Unlock()
 	reconnect := s.cutUplinks(s.gateways...)
 	time.Sleep(time.Second) // let requests in flight arrive
 	all := s.upstream.read(commandsTopic)
@@ -306,11 +306,10 @@ func (s *site) restoreCommands(*gateway, time.Duration) func() {
 	return reconnect
 }
 
-func (s *site) readReceipts(ctx context.Context) {
+func (s *site) readReceipts() {
 	client := s.upstream.client(kgo.ConsumeTopics(receiptsTopic))
-	defer client.Close()
-	for ctx.Err() == nil {
-		for _, record := range client.PollFetches(ctx).Records() {
+	for {
+		for _, record := range client.PollFetches(context.Background()).Records() {
 			var r downlink.Receipt
 			s.upstream.must(json.Unmarshal(record.Value, &r))
 			m := s.traffic.sent[indexOf([]byte(r.ID))]

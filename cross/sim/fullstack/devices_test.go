@@ -68,7 +68,7 @@ func (d *subscriber) topic() string { return d.id + "/set" }
 
 // startDevices starts three command recipients, a logger, and a panel that publishes to their topics until
 // sending is canceled.
-func (s *site) startDevices(ctx, sending context.Context) {
+func (s *site) startDevices(sending context.Context) {
 	s.traffic.devices = []*subscriber{
 		{id: "press", filter: "press/set", hasSession: true},
 		{id: "robot", filter: "robot/#", hasSession: true},
@@ -80,9 +80,9 @@ func (s *site) startDevices(ctx, sending context.Context) {
 	})
 	for _, d := range s.traffic.devices {
 		s.tester.Go(func() {
-			for ctx.Err() == nil {
-				_ = s.subscribe(ctx, d) // every connection ends with an error
-				_ = retry.Sleep(ctx, s.upTo([]time.Duration{time.Second, 8 * time.Second}[s.pick(2)]))
+			for {
+				_ = s.subscribe(d) // every connection ends with an error
+				time.Sleep(s.upTo([]time.Duration{time.Second, 8 * time.Second}[s.pick(2)]))
 			}
 		})
 	}
@@ -106,12 +106,12 @@ var (
 )
 
 // connect connects to a gateway's process, which may be nil.
-func (s *site) connect(ctx context.Context, p *process, id string, hasSession bool) (c *client, present bool, err error) {
+func (s *site) connect(p *process, id string, hasSession bool) (c *client, present bool, err error) {
 	if p == nil {
 		return nil, false, errGatewayDown
 	}
 	p.log.Info("client connecting", "client", id)
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	nc, err := s.nic.Dial(ctx, net.TCPAddrFromAddrPort(netip.AddrPortFrom(p.g.ip, mqttPort)))
 	if err != nil {
@@ -161,7 +161,7 @@ func (c *client) request(b []byte) ([]byte, error) {
 }
 
 // subscribe runs one connection of a device.
-func (s *site) subscribe(ctx context.Context, d *subscriber) error {
+func (s *site) subscribe(d *subscriber) error {
 	p := s.anyGateway().serving()
 	if p == nil {
 		return errGatewayDown
@@ -172,9 +172,9 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 		d.forks++
 		s.recordSession(d, false)
 	}
-	failedReads := p.failedReads.Load()
-	c, present, err := s.connect(ctx, p, d.id, d.hasSession)
-	if d.hasUnreadSession(p.session, p.failedReads.Load()-failedReads) && s.accept(subscriptionUnreadable) {
+	failedReads := p.failedReads
+	c, present, err := s.connect(p, d.id, d.hasSession)
+	if d.hasUnreadSession(p.session, p.failedReads-failedReads) && s.accept(subscriptionUnreadable) {
 		d.forks++
 		s.recordSession(d, false)
 	}
@@ -196,7 +196,7 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 			return errors.New("the device was switched off")
 		}
 		if !stayOnline && !c.in.Ready() && s.pick(25) == 0 {
-			_ = retry.Sleep(ctx, s.upTo(10*time.Second)) // simulate a network outage
+			time.Sleep(s.upTo(10 * time.Second)) // simulate a network outage
 			if c.peer.err != nil {
 				return errors.New("the gateway has discarded what it could not send")
 			}
@@ -300,7 +300,7 @@ func (s *site) recordPacket(d *subscriber, h packet.Header, body []byte, conn co
 
 // publishLocally runs one connection of the panel.
 func (s *site) publishLocally(ctx context.Context) error {
-	c, _, err := s.connect(ctx, s.anyGateway().serving(), "panel", false)
+	c, _, err := s.connect(s.anyGateway().serving(), "panel", false)
 	if err != nil {
 		return err
 	}

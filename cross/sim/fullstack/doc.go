@@ -7,7 +7,8 @@
 //   - The sockets (network_test.go) have no flow control, options or epoll. There is no mDNS and no virtual IP.
 //   - The journal is on vfstest.PowerCut. Other files, including Raft's, are real: they are slow and stall, but never fail or lose
 //     a write. Their flushes take at most 0.4 s, because Raft elects no leader on slower disks.
-//   - The upstream is kfake. There are no bridges and no board.
+//   - The upstream is kfake. There are no bridges and no board, and no message is retained.
+//   - Disks and segments are smaller than a config allows, and the controller waits seconds instead of minutes (config_test.go).
 //   - Kafka clients and devices with QoS 2 call the write path directly. One device per gateway publishes over MQTT.
 //   - The operator edits local configs, and never rolls out a site config.
 //   - A gateway opens its parts in no time, so no fault interrupts that.

@@ -16,6 +16,8 @@ import (
 // Names of the faults that the checks refer to.
 const (
 	ignoredFsync     = "blackout with fsync ignored"
+	stalledDisk      = "stalled disk"
+	paused           = "pause"
 	newDisk          = "new disk"
 	bitRot           = "bit rot in a packed file"
 	commandsRestored = "commands from a backup"
@@ -55,8 +57,8 @@ var faults = []fault{
 	{commandsRestored, 10 * time.Second, (*site).restoreCommands},
 	{bitRot, time.Second, (*site).rot},
 	{"clean stop", 8 * time.Second, func(_ *site, g *gateway, _ time.Duration) func() { g.shutDown(); return g.boot }},
-	{"stalled disk", 25 * time.Second, (*site).stallDisk},
-	{"pause", 15 * time.Second, (*site).pause},
+	{stalledDisk, 25 * time.Second, (*site).stallDisk},
+	{paused, 15 * time.Second, (*site).pause},
 	{wrongClock, time.Second, (*site).setClockWrong},
 	{topicChanged, time.Second, (*site).changeTopic},
 	{streamRemoved, time.Second, (*site).removeStream},
@@ -137,10 +139,9 @@ func (s *site) cutPowerDuringFlush(g *gateway, _ time.Duration) func() {
 	if p == nil {
 		return nil
 	}
-	crash := func() { p.crash(true) }
-	p.duringSync.Store(&crash)
+	p.duringSync = func() { p.crash(true) }
 	return func() {
-		p.duringSync.Store(nil)
+		p.duringSync = nil
 		synctest.Wait() // a flush may be about to call it
 		g.boot()
 	}
@@ -295,6 +296,7 @@ func (g *gateway) breakDisk(rule vfstest.Rule) func() {
 		return nil
 	}
 	rule.Path = "0*" // segments and packed files
+	p.hadBrokenDisk = true
 	p.faultyFS.Inject(rule)
 	return p.faultyFS.Clear
 }

@@ -3,11 +3,9 @@ package fullstack
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net/netip"
 	"slices"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -88,10 +86,11 @@ type process struct {
 	stall freeze // of the disk
 
 	faultyFS        *vfstest.Faulty
-	duringSync      atomic.Pointer[func()] // called once, during the next flush
-	failedReads     atomic.Int64
-	unsyncedHeaders atomic.Int64              // segments whose first write awaits its flush
-	unwritableSince atomic.Pointer[time.Time] // the first failed write since this was last cleared
+	hadBrokenDisk   bool
+	duringSync      func() // called once, during the next flush
+	failedReads     int64
+	unsyncedHeaders int64     // segments whose first write awaits its flush
+	unwritableSince time.Time // the first failed write since this was last cleared
 
 	// The parts, as received by Tap.
 	isOpen   bool
@@ -138,14 +137,24 @@ func (p *process) main() {
 		err = agent.Run(p.ctx, c, dir, "0.10.0", p.log)
 	}
 	p.log.Info("exits", "error", err)
-	if !p.crash(false) || p.ctx.Err() != nil { // a broken or stalled disk makes a stop unclean
+	if !p.crash(false) {
 		return
 	}
-	if !errors.Is(err, hostprocess.ErrRestart) && !errors.Is(err, syscall.EIO) {
-		panic(fmt.Sprintf("gateway %s has failed: %v", p.g.name, err))
+	if err != nil && !p.mayFailWith(err) {
+		p.s.t.Errorf("gateway %s has failed: %v", p.g.name, err)
 	}
-	p.s.count("gateways that exited and were restarted")
-	p.g.exec()
+	if p.ctx.Err() == nil && p.isOpen {
+		p.s.count("gateways that exited and were restarted")
+		p.g.exec()
+	}
+}
+
+// mayFailWith reports whether a fault explains an error of agent.Run.
+func (p *process) mayFailWith(err error) bool {
+	isDiskError := p.hadBrokenDisk && errors.Is(err, syscall.EIO)
+	wasHeldUp := p.s.hasSlowDisk() || p.s.hasCounted(stalledDisk) || p.s.hasCounted(paused)
+	isLateStop := p.ctx.Err() != nil && wasHeldUp
+	return isDiskError || isLateStop || errors.Is(err, hostprocess.ErrRestart)
 }
 
 // markOpen is called before the parts start.
@@ -231,7 +240,7 @@ func (p *process) crash(isPowerCut bool) bool {
 		g.poweredAt = time.Time{}
 	}
 	p.nic.shutDown(isPowerCut)
-	if isPowerCut && p.unsyncedHeaders.Load() > 0 {
+	if isPowerCut && p.unsyncedHeaders > 0 {
 		p.s.count(cutDuringRoll)
 	}
 	g.disk.CutAfter(0)

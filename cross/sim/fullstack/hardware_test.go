@@ -1,6 +1,7 @@
 package fullstack
 
 import (
+	"cmp"
 	"errors"
 	"math/rand/v2"
 	"os"
@@ -8,7 +9,6 @@ import (
 	"runtime"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -168,7 +168,7 @@ type slowFile struct {
 func (f slowFile) ReadAt(b []byte, offset int64) (int, error) {
 	n, err := f.File.ReadAt(b, offset)
 	if errors.Is(err, syscall.EIO) {
-		f.p.failedReads.Add(1)
+		f.p.failedReads++
 	}
 	return n, err
 }
@@ -176,16 +176,17 @@ func (f slowFile) ReadAt(b []byte, offset int64) (int, error) {
 func (f slowFile) WriteAt(b []byte, offset int64) (int, error) {
 	n, err := f.File.WriteAt(b, offset)
 	if errors.Is(err, syscall.EIO) {
-		f.p.unwritableSince.CompareAndSwap(nil, new(time.Now()))
+		f.p.unwritableSince = cmp.Or(f.p.unwritableSince, time.Now())
 	}
 	return n, err
 }
 
 func (f slowFile) Sync() error {
 	f.p.flush(f.p.g.flushTime)
-	if do := f.p.duringSync.Swap(nil); do != nil {
+	if do := f.p.duringSync; do != nil {
+		f.p.duringSync = nil
 		runtime.Gosched() // give followers a chance to fetch the commit
-		(*do)()
+		do()
 	}
 	return f.File.Sync()
 }
@@ -193,21 +194,23 @@ func (f slowFile) Sync() error {
 // segmentFile keeps process.unsyncedHeaders up to date.
 type segmentFile struct {
 	slowFile
-	hasUnsyncedHeader atomic.Bool
+	hasUnsyncedHeader bool
 }
 
 func (f *segmentFile) WriteAt(b []byte, offset int64) (int, error) {
 	n, err := f.slowFile.WriteAt(b, offset)
-	if err == nil && offset == 0 && !f.hasUnsyncedHeader.Swap(true) {
-		f.p.unsyncedHeaders.Add(1)
+	if err == nil && offset == 0 && !f.hasUnsyncedHeader {
+		f.hasUnsyncedHeader = true
+		f.p.unsyncedHeaders++
 	}
 	return n, err
 }
 
 func (f *segmentFile) Sync() error {
 	err := f.slowFile.Sync()
-	if f.hasUnsyncedHeader.Swap(false) {
-		f.p.unsyncedHeaders.Add(-1)
+	if f.hasUnsyncedHeader {
+		f.hasUnsyncedHeader = false
+		f.p.unsyncedHeaders--
 	}
 	return err
 }

@@ -11,6 +11,7 @@ import (
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/ingest/ingesttest"
 	"cistern/segstore/replica/repair"
 	"cistern/segstore/vfs/vfstest"
 )
@@ -38,7 +39,7 @@ func (s *site) strictConfig() metadata.StreamConfig {
 // checkLiveness fails as many gateways as the site should be able to survive, in whatever state the faults
 // have left it. Some of them only lose their disk and keep running. The others must acknowledge and drain
 // without them.
-func (s *site) checkLiveness(ctx context.Context) {
+func (s *site) checkLiveness() {
 	dead := s.shuffled()[:(len(s.gateways)-1)/2]
 	if len(s.gateways) == 2 {
 		dead = s.gateways[1:] // the standby
@@ -54,7 +55,7 @@ func (s *site) checkLiveness(ctx context.Context) {
 			continue
 		}
 		s.count("gateways that stay up with a failed disk")
-		p.unwritableSince.Store(nil)
+		p.unwritableSince = time.Time{}
 		unwritable = append(unwritable, p)
 		defer g.breakDisk(vfstest.Rule{Op: vfstest.OpWrite})()
 	}
@@ -62,7 +63,7 @@ func (s *site) checkLiveness(ctx context.Context) {
 	for _, g := range live {
 		g.boot()
 	}
-	ctx, stop := context.WithCancel(ctx)
+	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 	if s.hasStrictStream {
 		go s.publishStrict(ctx, live)
@@ -70,6 +71,10 @@ func (s *site) checkLiveness(ctx context.Context) {
 	time.Sleep(lastRequestsWithin)
 	due := slices.DeleteFunc(s.partitions(), func(id metadata.PartitionID) bool { return !s.mustSurvive(id, dead, time.Now()) })
 	probes, err := s.probe(live, due, s.ackWithin())
+	if err != nil && s.wasReplacingVoter(live, dead) {
+		s.count("runs that lost a second voter while the first was being replaced")
+		return
+	}
 	mayStop := func(id metadata.PartitionID) bool {
 		return s.wasAloneAtFailure(id, dead, unwritable) || s.awaitsRepair(id, dead)
 	}
@@ -91,6 +96,15 @@ func (s *site) checkLiveness(ctx context.Context) {
 			}
 		}
 	}
+}
+
+// wasReplacingVoter reports whether a site of four has demoted a voter that was down, and has lost one of the other two before
+// it could promote the fourth gateway. That is a second failure.
+func (s *site) wasReplacingVoter(live, dead []*gateway) bool {
+	return len(s.gateways) == 4 && slices.ContainsFunc(live, func(g *gateway) bool {
+		voters := g.running().document().Site.Quorum.Voters
+		return len(voters) == 2 && slices.Contains(voters, dead[0].name)
+	})
 }
 
 func (s *site) shuffled() []*gateway {
@@ -131,8 +145,8 @@ func (s *site) mustSurvive(id metadata.PartitionID, dead []*gateway, at time.Tim
 // disk had failed. Until its first write, such a gateway works as usual, and may remove a lagging follower from the ISR.
 func (s *site) wasAloneAtFailure(id metadata.PartitionID, dead []*gateway, unwritable []*process) bool {
 	return slices.ContainsFunc(unwritable, func(p *process) bool {
-		failed := p.unwritableSince.Load()
-		return failed != nil && !s.mustSurvive(id, dead, failed.Add(lastRequestsWithin))
+		failed := p.unwritableSince
+		return !failed.IsZero() && !s.mustSurvive(id, dead, failed.Add(lastRequestsWithin))
 	})
 }
 
@@ -166,13 +180,13 @@ func (s *site) probe(gateways []*gateway, partitions []metadata.PartitionID, wit
 	for _, g := range gateways {
 		for _, id := range partitions {
 			for {
-				p, done := g.running(), make(completion, 1)
+				p, done := g.running(), make(chan error, 1)
 				r, n := s.ledger.add(fmt.Sprint("probe at ", g.name), id)
 				p.Go(func() {
 					if !p.servers.AdmitsClients() {
 						done <- errors.New("it admits no clients")
-					} else if err := p.ingest.Append(p.ctx, id, r, done, 0); err != nil {
-						done <- err
+					} else {
+						done <- ingesttest.Append(p.ctx, p.ingest, id, *r)
 					}
 				})
 				select {
@@ -190,16 +204,6 @@ func (s *site) probe(gateways []*gateway, partitions []metadata.PartitionID, wit
 		}
 	}
 	return acked, nil
-}
-
-// completion implements ingest.Completion for one record.
-type completion chan error
-
-func (c completion) Flush() {}
-
-func (c completion) Complete(_ uint64, _ int64, err error) bool {
-	c <- err
-	return false
 }
 
 // awaitUpstream waits until the probes are drained.

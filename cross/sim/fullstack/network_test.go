@@ -187,7 +187,7 @@ func (s *site) latency(from, to netip.Addr) time.Duration {
 	if s.gatewayAt(from) == s.gatewayAt(to) {
 		return 0
 	}
-	return 1 + time.Duration(s.rng.Int64N(int64(s.delay)))
+	return s.upTo(s.delay)
 }
 
 // transmit delivers a connection's segments in order, until the socket is closed and has none left.

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/bridge/downlink"
 	"cistern/cross/sim/overlay"
 	"cistern/gossip/metadata"
@@ -229,7 +230,7 @@ func TestFailedDiskExcusesOnlyEarlierShrink(t *testing.T) {
 		s := &site{counts: map[string]int{}, gateways: []*gateway{{name: "A"}, {name: "B"}}}
 		s.quorum.history = []datedImage{{withISR(1, 2), second(0)}, {withISR(2), second(shrinksAt)}}
 		leader := new(process)
-		leader.unwritableSince.Store(new(second(10)))
+		leader.unwritableSince = second(10)
 		if got := s.wasAloneAtFailure(metadata.PartitionID{Stream: "s"}, s.gateways[1:], []*process{leader}); got != want {
 			t.Errorf("the ISR shrinks at second %d: got excused=%t, want %t", shrinksAt, got, want)
 		}
@@ -291,3 +292,23 @@ func TestTornRollExcusesOnlyUnsyncedHeaders(t *testing.T) {
 type noGoroutines struct{ overlay.Process }
 
 func (noGoroutines) Stop() {}
+
+// The site has right clocks, fast and large disks, a long retention, one config and no commands.
+func TestWarningsNeedTheirCause(t *testing.T) {
+	g := &gateway{s: &site{options: options{stream: metadata.DefaultStreamConfig("s"), diskBytes: 64 << 20, flushTimes: []time.Duration{healthyFlushTime}}}}
+	for code, detail := range map[api.Code]string{
+		api.ClockWrong:          "",
+		api.CommandsUndelivered: "",
+		api.UnderReplicated:     "",
+		api.DiskFailing:         "A flush takes 1 s.",
+		api.StateLost:           "partition=s/0; error=deleted by retention",
+		api.ConfigInvalid:       "They disagree about the options of s.",
+	} {
+		var w api.ActiveWarning
+		w.Code = code
+		w.Detail = detail
+		if g.isWarranted(w) {
+			t.Errorf("%s is accepted", code)
+		}
+	}
+}

@@ -2,8 +2,12 @@ package fullstack
 
 import (
 	"errors"
+	"reflect"
 	"slices"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
@@ -55,6 +59,11 @@ func (s *site) image() *metadata.Image {
 // observe is called with each image that a gateway applies.
 func (s *site) observe(after *metadata.Image) {
 	before := s.quorum.image
+	if after.Index == before.Index && !reflect.DeepEqual(before.Streams, after.Streams) { // Diff is slow
+		if diff := cmp.Diff(before.Streams, after.Streams, cmpopts.EquateEmpty()); diff != "" {
+			s.t.Errorf("two gateways have different streams after change %d:\n%s", after.Index, diff)
+		}
+	}
 	if after.Index <= before.Index {
 		return
 	}

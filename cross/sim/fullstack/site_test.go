@@ -143,7 +143,7 @@ func simulate(t *testing.T, seed uint64) *site {
 	done := make(chan struct{})
 	s.tester.Go(func() {
 		defer close(done)
-		s.run(context.Background(), seed)
+		s.run(seed)
 	})
 	select {
 	case <-done:
@@ -159,16 +159,16 @@ func simulate(t *testing.T, seed uint64) *site {
 // maxRunTime is in virtual time. The garbage collector is off, so an endless run would use up the host's memory.
 const maxRunTime = 40 * time.Minute
 
-func (s *site) run(ctx context.Context, seed uint64) {
+func (s *site) run(seed uint64) {
 	s.form()
-	clients, stopClients := context.WithCancel(ctx)
+	clients, stopClients := context.WithCancel(context.Background())
 	s.startClients(clients)
 	if s.hasCommands {
-		s.startCommands(ctx, clients)
+		s.startCommands(clients)
 	}
 	s.injectFaults(planFaults(seed, s.options))
 	time.AfterFunc(5*time.Second, stopClients)
-	s.checkLiveness(ctx)
+	s.checkLiveness()
 	s.checkSummary()
 	if s.hasCounted(bitRot) {
 		s.gateways[0].crash(false) // its cache of blocks would hide the damage from checkReplicas
@@ -185,6 +185,7 @@ func (s *site) run(ctx context.Context, seed uint64) {
 	s.checkReplicas()
 	s.check()
 	s.checkGreen()
+	s.checkInformed()
 	s.checkCommandsWork()
 	s.checkCommands()
 	s.checkRetired()

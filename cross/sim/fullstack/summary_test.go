@@ -231,3 +231,14 @@ func (p *process) isInformed(d *api.Document) bool {
 		return isUp != (p.reach(p.s.gatewayNamed(m.Name)) != nil)
 	})
 }
+
+// checkInformed keeps a fault in gossip from switching checkSummary off.
+func (s *site) checkInformed() {
+	if s.standalone {
+		return
+	}
+	for _, g := range s.gateways {
+		p := g.running()
+		s.await("gossip and Raft to inform "+g.name, func() bool { return p.isInformed(p.document()) })
+	}
+}

@@ -26,7 +26,7 @@ import (
 	"cistern/segstore/table"
 )
 
-// productEdits are all the differences between a simulated gateway and one that ships. They are made only while the
+// productEdits are all the differences between a simulated gateway's code and what ships. They are made only while the
 // simulator is compiled, so the product has no hooks for it.
 var productEdits = []overlay.Edit{
 	// The hardware.

@@ -83,6 +83,10 @@ var standardEdits = []Edit{
 	{"runtime/select.go", `\bcheaprandn\(`, "simRandN("},
 	{"runtime/time.go", `\bcheaprand\(\)`, "uint32(simRand())"},
 
+	// A select starts its timers in the order in which it locks their channels, which would be that of their addresses.
+	{"runtime/chan.go", `bubble +\*synctestBubble`, "$0; simNumber uintptr"},
+	Prepend("runtime/select.go", "(c *hchan) sortkey", "return simNumberOf(c)"),
+
 	// Real time decides nothing: there are no time slices, and a mutex never enters starvation mode.
 	Prepend("runtime/proc.go", "retake", "return 0"),
 	Prepend("runtime/sema.go", "internal_sync_nanotime", "return 1"),

@@ -51,6 +51,17 @@ func simRand() uint64 { return simNext(&simState) }
 
 func simRandN(n uint32) uint32 { return uint32(simRand()) % n }
 
+var simChannels uintptr
+
+// simNumberOf numbers channels from 1, in the order in which it first sees them.
+func simNumberOf(c *hchan) uintptr {
+	if c.simNumber == 0 {
+		simChannels++
+		c.simNumber = simChannels
+	}
+	return c.simNumber
+}
+
 // simRunsNext reports whether a goroutine that was woken may go to the front of the run queue.
 func simRunsNext(gp *g) bool {
 	return simYieldOdds == 0 || gp.bubble == nil || simRandN(2) == 0
