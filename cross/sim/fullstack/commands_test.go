@@ -89,6 +89,7 @@ type traffic struct {
 
 	sent           []*sentMessage
 	devices        []*subscriber
+	timeToldAt     []time.Time // when the upstream responded to reports
 	firstReceiptAt time.Time
 	stayOnline     bool // the devices stay online
 }
@@ -489,6 +490,11 @@ func (s *site) checkArrival(d *subscriber, i int) error {
 func (s *site) isLate(m *sentMessage, x delivery) bool {
 	deadline := m.expires.Add(maxLateness)
 	if !x.at.After(deadline) {
+		return false
+	}
+	wasInTransit := func(told time.Time) bool { return told.Sub(x.pause.from).Abs() <= s.delay }
+	isWithinPause := x.at.Sub(deadline) <= x.pause.to.Sub(x.pause.from)
+	if isWithinPause && slices.ContainsFunc(s.traffic.timeToldAt, wasInTransit) && s.accept(timeHeldUp) {
 		return false
 	}
 	wasPausedThroughout := x.pause.from.Before(deadline) && !x.at.After(x.pause.to)

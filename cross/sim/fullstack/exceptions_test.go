@@ -45,6 +45,7 @@ var (
 	backlogResentLate       = newExcuse(guarantees.ResentOrder, "a record from before the site is late")
 	probeTruncated          = newExcuse(guarantees.WeakAcks, "a leader change truncated a probe")
 	completeReplicasDead    = newExcuse(guarantees.AllCompleteReplicasDown, "a partition is not probed")
+	drainAwaitsRepair       = newExcuse(guarantees.RepairWaits, "the drain needs records that only a dead gateway has")
 	followerAwaitsRepair    = newExcuse(guarantees.RepairWaits, "a follower that min_insync needs can't catch up")
 )
 
@@ -53,6 +54,7 @@ var (
 	commandOnLyingDisk      = newExcuse(guarantees.OnlyDiskLied, "a message or its state was in flight")
 	positionOnLyingDisk     = newExcuse(guarantees.OnlyDiskLied, "a command is held back")
 	expiredInPause          = newExcuse(guarantees.CommandLate, "it expired in transit while its gateway was paused")
+	timeHeldUp              = newExcuse(guarantees.CommandLate, "a pause held up the upstream's time")
 	repeatedAfterLocal      = newExcuse(guarantees.CommandRepeated, "a delivered command follows a repeated local message")
 	subscriptionUnknown     = newExcuse(guarantees.SessionStale, "a gateway lacks the subscription")
 	subscriptionUnreadable  = newExcuse(guarantees.SessionStale, "a gateway can't read the subscription")

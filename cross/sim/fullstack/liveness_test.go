@@ -83,7 +83,7 @@ func (s *site) checkLiveness() {
 		probes, err = s.probe(live, due, s.ackWithin())
 	}
 	if err == nil {
-		err = s.awaitUpstream(probes)
+		err = s.awaitUpstream(probes, dead)
 	}
 	if err == nil && s.hasStrictStream {
 		err = s.checkAckLatency(live, due)
@@ -168,9 +168,24 @@ func (s *site) awaitsRepair(id metadata.PartitionID, dead []*gateway) bool {
 
 // blocksAcks reports whether a leader that needs a follower has none in sync, and its repair waits for dead gateways only.
 func blocksAcks(r repair.Status, isr []metadata.NodeID, minInsync int, isDead func(metadata.NodeID) bool) bool {
+	return awaitsOnlyDead(r, isDead) && len(isr) == 1 && minInsync > 1
+}
+
+func awaitsOnlyDead(r repair.Status, isDead func(metadata.NodeID) bool) bool {
 	alive := slices.DeleteFunc(slices.Clone(r.WaitingFor), isDead)
-	awaitsOnlyDead := len(r.WaitingFor) > 0 && len(alive)+len(r.Unverified) == 0
-	return awaitsOnlyDead && len(isr) == 1 && minInsync > 1
+	return len(r.WaitingFor) > 0 && len(alive)+len(r.Unverified) == 0
+}
+
+// drainerAwaitsRepair reports whether the disk of a partition's drainer has lost records that only dead gateways may have.
+func (s *site) drainerAwaitsRepair(id metadata.PartitionID, dead []*gateway) bool {
+	image := s.image()
+	isDead := func(n metadata.NodeID) bool { return slices.Contains(dead, s.gatewayOf(image.Members[n])) }
+	drainer, _, _ := image.Drainer(id)
+	if drainer == metadata.NoNode || isDead(drainer) || !s.hasCounted(bitRot) {
+		return false
+	}
+	pending := s.gatewayOf(image.Members[drainer]).running().site.Replicas.Repairer().Pending()
+	return slices.ContainsFunc(pending, func(r repair.Status) bool { return r.Partition == id && awaitsOnlyDead(r, isDead) })
 }
 
 // probe publishes a record to each partition through each gateway, retrying on errors, and returns the ones
@@ -207,10 +222,14 @@ func (s *site) probe(gateways []*gateway, partitions []metadata.PartitionID, wit
 }
 
 // awaitUpstream waits until the probes are drained.
-func (s *site) awaitUpstream(probes []int) error {
+func (s *site) awaitUpstream(probes []int, dead []*gateway) error {
 	for limit := time.Now().Add(s.settleWithin); len(probes) > 0; time.Sleep(2 * time.Second) {
 		if time.Now().After(limit) {
 			if s.stream.Acks != metadata.AcksAll && !s.isAnyStored(probes) && s.accept(probeTruncated) {
+				return nil
+			}
+			couldDrain := func(n int) bool { return !s.drainerAwaitsRepair(s.ledger.records[n].partition, dead) }
+			if !slices.ContainsFunc(probes, couldDrain) && s.accept(drainAwaitsRepair) {
 				return nil
 			}
 			return fmt.Errorf("records %v were not drained within %s", probes, s.settleWithin)

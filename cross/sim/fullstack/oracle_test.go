@@ -134,6 +134,21 @@ func TestPauseExcusesOnlyCommandsThatExpireInIt(t *testing.T) {
 	}
 }
 
+// A gateway is paused from second 1 to second 7, and a command expires at second 10.
+func TestPauseExcusesOnlyTimeThatItHeldUp(t *testing.T) {
+	for _, test := range []struct {
+		toldAt, arrivesAt int64
+		wantLate          bool
+	}{{1, 15, false}, {0, 15, true}, {1, 17, true}} {
+		s := &site{counts: map[string]int{}}
+		s.traffic.timeToldAt = []time.Time{second(test.toldAt)}
+		x := delivery{at: second(test.arrivesAt), connection: connection{pause: span{second(1), second(7)}}}
+		if got := s.isLate(&sentMessage{expires: second(10)}, x); got != test.wantLate {
+			t.Errorf("%+v: got late=%t", test, got)
+		}
+	}
+}
+
 // A disk loses what was written between seconds 10 and 12.
 func TestLyingDiskExcusesOnlyValuesThatItLost(t *testing.T) {
 	for name, test := range map[string]struct {

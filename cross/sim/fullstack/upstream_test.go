@@ -43,6 +43,7 @@ func (u *kafkaUpstream) acceptReport(r kmsg.Request) (_ kmsg.Response, _ error, 
 	if to.Topic != metadata.StatusStream {
 		return nil, nil, false
 	}
+	u.s.traffic.timeToldAt = append(u.s.traffic.timeToldAt, time.Now())
 	response := r.ResponseKind().(*kmsg.ProduceResponse)
 	stored := kmsg.ProduceResponseTopicPartition{Partition: to.Partitions[0].Partition, LogAppendTime: time.Now().UnixMilli()}
 	response.Topics = []kmsg.ProduceResponseTopic{{Topic: to.Topic, Partitions: []kmsg.ProduceResponseTopicPartition{stored}}}
