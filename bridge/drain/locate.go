@@ -387,7 +387,7 @@ func (f *flow) checkDrained(ctx context.Context, l *lookup, intactBelow int64) e
 			}
 			lost = append(lost, f.fromStart(r))
 		case l.up.Unnumbered || r.isUnnumbered():
-		case intact == 0 || max(r.UpstreamOffset, r.Horizon) > intact:
+		case intact == 0 || max(r.UpstreamOffset, r.Horizon) > intact || l.listsAsIncomplete(ctx, &r):
 			found, err := l.find(ctx, r, doubtScope{})
 			if err != nil {
 				return err

@@ -126,6 +126,17 @@ func (l *lookup) findProducer(ctx context.Context, c *Cursor) (p ProducerState, 
 	return p, false, nil
 }
 
+// listsAsIncomplete reports whether the producer list has fallen behind a position that came from it. A broker that hides
+// its log end may have stored that batch above the Horizon, so later records do not vouch for it. It also returns true after an
+// error, which the lookup then reports.
+func (l *lookup) listsAsIncomplete(ctx context.Context, r *flowState) bool {
+	if r.Anchored || r.Horizon == 0 {
+		return false
+	}
+	p, listed, err := l.findProducer(ctx, &r.Cursor)
+	return err != nil || (listed && r.OffsetOf(p.LastSequence+1) < r.Position)
+}
+
 // followProducer moves the cursor past the producer's last sequence number. The leader's producer state
 // includes batches that no follower has yet and that a new leader would lack, so the cursor moves only once
 // the high watermark has passed them.

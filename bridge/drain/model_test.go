@@ -541,6 +541,14 @@ func TestModel(t *testing.T) {
 	t.Logf("of %d seeds, %d have reported possible duplicates, and %d have duplicates", to-from, withReports, withDuplicates)
 }
 
+// A broker that hides its log end lists an old range's last batch, which it has stored after those of a newer range. Then it
+// loses only that batch.
+func TestListedBatchIsLostAfterNewerRange(t *testing.T) {
+	if _, err := model(t, 589476660, mutants{}); err != nil {
+		t.Error(err)
+	}
+}
+
 // isRepeatable reports whether a seed produces the same trace again. On a busy host, about one run in 10,000 differs because
 // a goroutine was preempted, which no seed controls. A cause in the code, such as the order of a map, shows again in ten more runs.
 func isRepeatable(t *testing.T, seed int, first uint64) bool {
