@@ -262,7 +262,7 @@ func (a *Agent) openServers() (err error) {
 		Metrics:   a.metrics,
 		Logger:    a.log,
 	})
-	a.status, err = admin.NewServer(&a.config)
+	a.status, err = admin.NewServer(&a.config, a.access.Verifier)
 	return err
 }
 

@@ -1,10 +1,14 @@
 package agent
 
 import (
+	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -13,6 +17,7 @@ import (
 	"cistern/agent/check"
 	"cistern/agent/config"
 	"cistern/bridge/auth/certs"
+	"cistern/bridge/auth/users"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/netutil/admission"
 	"cistern/gossip/base/await"
@@ -57,6 +62,54 @@ func TestWebUIIsOnByDefault(t *testing.T) {
 		if status, body := a.browse(t, "", request); !strings.Contains(body, want) {
 			t.Errorf("%s: got status %d and %q, want %s", request, status, body, want)
 		}
+	}
+}
+
+// One option opens the web UI to the network. It then uses TLS, with a certificate that survives a restart, and
+// serves nothing without the password of an MQTT user.
+func TestWebUIOnTheNetwork(t *testing.T) {
+	c := newAgent(t, "[status]\nhttp = ':0'").config
+	c.MQTT.PasswordFile = filepath.Join(t.TempDir(), "users")
+	hash, err := users.Hash("secret", true)
+	await.NoError(t, err)
+	await.NoError(t, os.WriteFile(c.MQTT.PasswordFile, []byte("anna:"+hash+"\n"), 0o600))
+	roots := x509.NewCertPool()
+	for start := range 2 {
+		a := New(c, "test", testLog(t))
+		stop := run(t, a)
+		a.awaitMQTT(t)
+		if start == 0 {
+			certificate, err := os.ReadFile(filepath.Join(c.Gateway.Data, "web-ui.pem"))
+			await.NoError(t, err)
+			roots.AppendCertsFromPEM(certificate)
+		}
+		browser := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: roots}}}
+		address := strings.TrimPrefix(a.status.URL(), "https://")
+		for prefix, want := range map[string]int{"https://anna:secret@": 200, "https://anna:wrong@": 401, "https://": 401, "http://anna:secret@": 400} {
+			for _, path := range []string{"/", "/metrics", "/api/v1/topics"} {
+				response, err := browser.Get(prefix + address + path)
+				await.NoError(t, err)
+				response.Body.Close()
+				if response.StatusCode != want {
+					t.Errorf("start %d, %s: got status %d, want %d", start, prefix+address+path, response.StatusCode, want)
+				}
+			}
+		}
+		stop()
+	}
+}
+
+// Without a certificate, the gateway serves its devices, and nothing on the web UI's address.
+func TestWebUIStaysOffWithoutCertificate(t *testing.T) {
+	a := newAgent(t, "[status]\nhttp = ':0'")
+	await.NoError(t, os.Mkdir(filepath.Join(a.config.Gateway.Data, "web-ui.pem"), 0o700))
+	run(t, a)
+	a.awaitMQTT(t)
+	await.True(t, func() bool {
+		return slices.ContainsFunc(a.Status().Health, func(w api.ActiveWarning) bool { return strings.Contains(w.Detail, "its certificate can't be stored") })
+	}, "the note")
+	if address := a.status.Addr(); address != nil {
+		t.Errorf("the gateway listens on %s, want no address", address)
 	}
 }
 

@@ -12,12 +12,11 @@
 // The unix socket and the site port (Server.Remote) also serve admin requests. Clients of the site port must
 // have the site key, and most requests that change something also require an operator key.
 //
-// Unless authentication is configured, the TCP address only accepts requests for known host names; see
-// admission.Hosts.
+// The TCP address serves the web UI, whose only admin request is api.PauseDrain. On a loopback address it uses plain
+// HTTP, and accepts only requests for known host names; see admission.Hosts. On any other address it uses HTTPS,
+// and every request needs the password of an MQTT user.
 //
-// Over TCP, the web UI and the paths that expose device data (devices, tails, topics and profiles) are served
-// only on a loopback address or with HTTPS and authentication. The same applies to the web UI's only admin
-// request, api.PauseDrain. On top of that, [WebAccess] applies MQTT's authentication and ACLs: the web UI is on by
-// default, so it must give a local process no more than MQTT does. Its default port is not 8080, which it could take from
-// Zigbee2MQTT or Mosquitto at boot.
+// On top of that, [WebAccess] applies MQTT's authentication and ACLs: the web UI is on by default, so it must give a
+// local process no more than MQTT does. Its default port is not 8080, which it could take from Zigbee2MQTT or
+// Mosquitto at boot.
 package admin

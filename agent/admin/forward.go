@@ -20,7 +20,7 @@ const (
 // forward wraps the handler of a path that every gateway of a site serves. A request with the parameter
 // gateway=NAME is proxied to that gateway's site port. The parameter is removed first, so the request is not
 // forwarded a second time.
-func (s *Server) forward(clients audience, h http.HandlerFunc) http.HandlerFunc {
+func (s *Server) forward(h http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		q := r.URL.Query()
 		name := q.Get("gateway")
@@ -32,8 +32,6 @@ func (s *Server) forward(clients audience, h http.HandlerFunc) http.HandlerFunc 
 		switch {
 		case to == nil && err == nil:
 			h(w, r)
-		case clients == anyNetwork:
-			api.WriteError(w, r, fault.Forbidden.Errorf("this address only serves the status of its own gateway"))
 		case err != nil:
 			api.WriteError(w, r, err)
 		default:

@@ -29,8 +29,7 @@ import (
 type audience int
 
 const (
-	anyNetwork    audience = iota // the TCP address, reachable from other hosts: no records, device names or profiles
-	loopback                      // the TCP address on a loopback interface
+	loopback      audience = iota // the TCP address on a loopback interface
 	authenticated                 // the TCP address, for authenticated users
 	dataOwner                     // the unix socket
 	sitePort                      // the site port, for clients that have the site key
@@ -67,27 +66,22 @@ func (s *Server) handler(clients audience) http.Handler {
 		return s.requireOperator(mux)
 	case authenticated:
 		return s.identify(clients, sameOrigin.Handler(mux))
-	case loopback:
-		return s.requireKnownHost(s.identify(clients, sameOrigin.Handler(mux)))
 	}
-	return s.requireKnownHost(s.identify(clients, http.MaxBytesHandler(mux, 0)))
+	return s.requireKnownHost(s.identify(clients, sameOrigin.Handler(mux)))
 }
 
 // routes returns everything that the clients of a listener may request, except for the web UI's files.
 // TestOpenAPIDoc describes each of these routes.
 func (s *Server) routes(clients audience) routeTable {
 	routes := routeTable{
-		"GET /api/v1/status": withWriteDeadline(s.forward(clients, s.status)),
-		"GET /api/v1/report": withWriteDeadline(s.report),
-		"GET /health":        withWriteDeadline(s.health),
-		"GET /metrics":       withWriteDeadline(s.metrics),
+		"GET /api/v1/status":  withWriteDeadline(s.forward(s.status)),
+		"GET /api/v1/report":  withWriteDeadline(s.report),
+		"GET /health":         withWriteDeadline(s.health),
+		"GET /metrics":        withWriteDeadline(s.metrics),
+		"GET /api/v1/devices": seeDevices.require(withWriteDeadline(s.forward(s.devices))),
+		"GET /api/v1/tail":    readMessages.require(s.auditExport(clients, "tail", http.HandlerFunc(s.tail))),
+		profilePattern:        act.require(s.auditExport(clients, "profile", http.DefaultServeMux)),
 	}
-	if clients == anyNetwork {
-		return routes
-	}
-	routes["GET /api/v1/devices"] = seeDevices.require(withWriteDeadline(s.forward(clients, s.devices)))
-	routes["GET /api/v1/tail"] = readMessages.require(s.auditExport(clients, "tail", http.HandlerFunc(s.tail)))
-	routes[profilePattern] = act.require(s.auditExport(clients, "profile", http.DefaultServeMux))
 	for pattern, route := range api.Routes() {
 		if clients.isAdministrator() || route.FromWebUI {
 			routes[pattern] = act.require(s.auditRoute(clients, route))
@@ -95,7 +89,7 @@ func (s *Server) routes(clients audience) routeTable {
 	}
 	if clients.isAdministrator() {
 		routes["GET /api/v1/bundle/{part}"] = s.auditExport(clients, "bundle", withWriteDeadline(s.bundlePart))
-		routes["GET /api/v1/config/layers"] = withWriteDeadline(s.forward(clients, s.layers))
+		routes["GET /api/v1/config/layers"] = withWriteDeadline(s.forward(s.layers))
 		return routes
 	}
 	routes["GET /api/v1/viewer"] = withWriteDeadline(describeViewer(clients))

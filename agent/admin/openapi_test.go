@@ -52,7 +52,7 @@ var (
 	countType   = object{"type": "integer", "format": "int64", "minimum": 0}
 	timeType    = object{"type": "string", "format": "date-time"}
 
-	gatewayParameter = parameter{"gateway", stringType, "Another gateway of the site, to which the request is forwarded. Not on `tcp-network`."}
+	gatewayParameter = parameter{"gateway", stringType, "Another gateway of the site, to which the request is forwarded."}
 	siteParameter    = parameter{"site", stringType, "The name of a site; all sites if omitted."}
 )
 
@@ -172,7 +172,7 @@ var internalPatterns = []string{
 
 // listenerNames are explained in docs/reference/admin-api.md.
 var listenerNames = map[audience]string{
-	dataOwner: "socket", sitePort: "site-port", loopback: "tcp-loopback", authenticated: "tcp-https", anyNetwork: "tcp-network",
+	dataOwner: "socket", sitePort: "site-port", loopback: "tcp-loopback", authenticated: "tcp-https",
 }
 
 // TestOpenAPIDoc compares docs/reference/openapi.yaml with the routes of each listener, and with the Go types.
@@ -180,7 +180,7 @@ var listenerNames = map[audience]string{
 func TestOpenAPIDoc(t *testing.T) {
 	server := &Server{WebUI: webui.Handler(nil), Topics: &topics.Browser{}}
 	listeners, handlers := map[string][]audience{}, routeTable{}
-	for _, clients := range []audience{dataOwner, sitePort, loopback, authenticated, anyNetwork} {
+	for _, clients := range []audience{dataOwner, sitePort, loopback, authenticated} {
 		for pattern, h := range server.routes(clients) {
 			listeners[pattern], handlers[pattern] = append(listeners[pattern], clients), h
 		}

@@ -12,7 +12,7 @@ import (
 
 // A replay needs the data directory's socket or the site's key. No client of the TCP address may start one.
 func TestReplayIsNotServedOverTCP(t *testing.T) {
-	for clients, allowed := range map[audience]bool{anyNetwork: false, loopback: false, authenticated: false, dataOwner: true, sitePort: true} {
+	for clients, allowed := range map[audience]bool{loopback: false, authenticated: false, dataOwner: true, sitePort: true} {
 		hasRun := false
 		s := &Server{Replay: func(context.Context, api.ReplayRequest, func(api.ReplayProgress)) error { hasRun = true; return nil }}
 		s.handler(clients).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "http://localhost/api/v1/drain/replay", strings.NewReader("{}")))

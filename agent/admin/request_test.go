@@ -152,7 +152,7 @@ func TestWrongMethodOnEveryPath(t *testing.T) {
 
 func TestUnknownPathsPointToTheAPI(t *testing.T) {
 	s, _ := start(t, example(), func(s *Server) { s.WebUI = webui.Handler(nil) })
-	for _, clients := range []audience{anyNetwork, loopback, authenticated, dataOwner, sitePort} {
+	for _, clients := range []audience{loopback, authenticated, dataOwner, sitePort} {
 		for _, request := range []string{"GET /status", "POST /drain/pause", "GET /api/v2/status", "GET /api/v1/nothing", "POST /page.js"} {
 			method, path, _ := strings.Cut(request, " ")
 			w := httptest.NewRecorder()

@@ -25,6 +25,7 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/bridge/auth/operator"
+	"cistern/bridge/auth/users"
 	"cistern/bridge/netutil/admission"
 )
 
@@ -54,7 +55,7 @@ type Server struct {
 	Socket   string           // path of the unix socket; "" for none
 	HTTP     string           // TCP address; "" for none
 	Hosts    []string         // additional host names for HTTP; see admission.Hosts
-	Auth     *basicauth.Guard // authenticates users of the TCP address; nil to disable
+	Auth     *basicauth.Guard // authenticates users of the TCP address; nil only on loopback
 	Web      WebAccess        // what the users of the TCP address may see and do
 	Gatherer Gatherer
 	Remote   net.Listener // connections from clients that have proved they have the site key; may be nil
@@ -92,24 +93,31 @@ type Server struct {
 	viewerTails     chan struct{}
 	topicQueries    chan struct{}
 	forwards        chan struct{}
-	tcp             net.Addr // nil if HTTP is "" or in use
+	tcp             net.Addr // nil if HTTP is "", or after tcpErr
 	tcpErr          error
-	hasWebUI        bool
 	listeners       []net.Listener
 	servers         []*http.Server
 }
 
-// NewServer returns a server with only its addresses and authentication configured.
-func NewServer(c *config.Config) (s *Server, err error) {
+// NewServer returns a server with only its addresses and authentication configured. If other hosts can reach the
+// TCP address, or if c has a certificate for it, it serves HTTPS, and only to the users of v. The data
+// directory must exist.
+func NewServer(c *config.Config, v *users.Verifier) (s *Server, err error) {
 	s = &Server{HTTP: c.Status.HTTP, Hosts: c.Status.Hosts}
-	if s.Socket, err = c.SocketPath(); err == nil && c.Status.Files.CertFile != "" {
-		s.Auth, err = basicauth.Open(c.Status.Files)
+	if s.Socket, err = c.SocketPath(); err != nil {
+		return nil, err
+	}
+	switch {
+	case c.Status.CertFile != "":
+		s.Auth, err = basicauth.NewGuard(v, c.Status.CertFile, c.Status.KeyFile)
+	case s.HTTP != "" && !admission.IsLoopback(s.HTTP):
+		s.Auth, s.tcpErr = selfSignedGuard(&c.Gateway, v) // a full disk must not keep the gateway from starting
 	}
 	return s, err
 }
 
-// Listen opens the socket and the TCP address. Run closes them. If the TCP address is in use, the server runs
-// without it, and HTTPError returns the reason.
+// Listen opens the socket and the TCP address. Run closes them. If the TCP address is in use or has no
+// certificate, the server runs without it, and HTTPError returns the reason.
 func (s *Server) Listen() error {
 	s.tails = make(chan struct{}, maxTails)
 	s.viewerTails = make(chan struct{}, maxTails)
@@ -125,10 +133,10 @@ func (s *Server) Listen() error {
 	if s.Remote != nil {
 		s.add(peerListener{s.Remote}, sitePort, maxRemotes)
 	}
-	if s.HTTP == "" {
+	if s.HTTP == "" || s.tcpErr != nil {
 		return nil
 	}
-	tcp, err := net.Listen("tcp", s.HTTP)
+	tcp, err := s.listenTCP()
 	if errors.Is(err, syscall.EADDRINUSE) {
 		s.tcpErr = err
 		return nil
@@ -139,28 +147,37 @@ func (s *Server) Listen() error {
 		}
 		return fmt.Errorf("status http: %w", err)
 	}
-	clients := anyNetwork
-	switch {
-	case s.Auth != nil:
+	clients := loopback
+	if s.Auth != nil {
 		clients = authenticated
-	case tcp.Addr().(*net.TCPAddr).IP.IsLoopback():
-		clients = loopback
 	}
 	s.tcp = tcp.Addr()
-	s.hasWebUI = clients.hasWebUI()
 	s.add(tcp, clients, maxConnections)
 	return nil
+}
+
+// listenTCP opens the TCP address. Without authentication, it must be a loopback address.
+func (s *Server) listenTCP() (net.Listener, error) {
+	l, err := net.Listen("tcp", s.HTTP)
+	if err != nil {
+		return nil, err
+	}
+	if s.Auth == nil && !l.Addr().(*net.TCPAddr).IP.IsLoopback() {
+		l.Close()
+		return nil, fmt.Errorf("%s resolves to %s, which other hosts can reach: write the IP address", s.HTTP, l.Addr())
+	}
+	return l, nil
 }
 
 // Addr returns the address of the TCP listener, or nil if the server has only the unix socket.
 func (s *Server) Addr() net.Addr { return s.tcp }
 
-// HTTPError returns the error from opening a TCP address that is in use, or nil.
+// HTTPError returns the reason why the server runs without its TCP address, or nil.
 func (s *Server) HTTPError() error { return s.tcpErr }
 
 // URL returns the address of the web UI for a browser on this host, or "" if the server has none.
 func (s *Server) URL() string {
-	if !s.hasWebUI {
+	if s.tcp == nil {
 		return ""
 	}
 	u := url.URL{Scheme: "http", Host: s.tcp.String()}
@@ -186,7 +203,7 @@ func (s *Server) add(l net.Listener, clients audience, connections int) {
 	switch clients {
 	case authenticated:
 		l = s.Auth.Protect(srv, l)
-	case anyNetwork, loopback:
+	case loopback:
 		l = &admission.Listener{Listener: l, Table: admission.NewTable(connections, 0, "", "", nil)}
 	default: // these clients are authenticated, so excess connections can wait
 		l = netutil.LimitListener(l, connections)

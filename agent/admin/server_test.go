@@ -216,21 +216,11 @@ func TestTailLimit(t *testing.T) {
 func TestAccess(t *testing.T) {
 	g := example()
 	s, _ := start(t, g)
-	public := &http.Server{Handler: s.handler(anyNetwork)}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	await.NoError(t, err)
-	go public.Serve(l)
-	defer public.Close()
-	for path, want := range map[string]int{"/api/v1/tail": 404, "/debug/pprof/heap": 404, "/api/v1/status": 200, "/nothing": 404} {
-		if code, _ := get(t, "http://"+l.Addr().String()+path); code != want {
-			t.Errorf("public address, %s: got %d, want %d", path, code, want)
-		}
-	}
 	s.Hosts = []string{"gateway.example"}
 	for host, want := range map[string]int{"gateway.example:8080": 200, "evil.example:8080": 403} {
 		w := httptest.NewRecorder()
-		if s.handler(anyNetwork).ServeHTTP(w, httptest.NewRequest("GET", "http://"+host+"/metrics", nil)); w.Code != want {
-			t.Errorf("public address, host %s: got %d, want %d", host, w.Code, want)
+		if s.handler(loopback).ServeHTTP(w, httptest.NewRequest("GET", "http://"+host+"/metrics", nil)); w.Code != want {
+			t.Errorf("host %s: got %d, want %d", host, w.Code, want)
 		}
 	}
 	if body, err := api.NewClient(s.Socket).Get(t.Context(), "/debug/pprof/heap"); err != nil {
@@ -269,8 +259,8 @@ func TestAccess(t *testing.T) {
 	r.Body.Close()
 }
 
-// A public address is unauthenticated, so it must not reveal the name of any device.
-func TestPublicAddressHidesDevices(t *testing.T) {
+// The health is visible without a login, so it must not reveal the name of any device.
+func TestHealthHidesDevices(t *testing.T) {
 	g, h := example(), &warn.Health{}
 	g.doc.MQTT.Problems = []problem.Problem{{Kind: problem.MessagesRejected, Client: "secret", Topic: "secret/x", Reason: "no route", Count: 1}}
 	await.NoError(t, json.Unmarshal([]byte(statusWithSecrets), &g.doc))
@@ -280,9 +270,9 @@ func TestPublicAddressHidesDevices(t *testing.T) {
 	}
 	g.doc.Summary = api.Summary{Text: "secret is offline.", Headline: "secret is offline."}
 	g.doc.LastReports = []*api.Report{{Warnings: g.doc.Health}}
-	s := &Server{Gatherer: g}
+	s := &Server{Gatherer: g, Web: WebAccess{LoginRequired: true}}
 	for _, path := range []string{"/api/v1/status", "/api/v1/report", "/health"} {
-		for _, clients := range []audience{anyNetwork, dataOwner} {
+		for _, clients := range []audience{loopback, dataOwner} {
 			w := httptest.NewRecorder()
 			s.handler(clients).ServeHTTP(w, httptest.NewRequest("GET", "http://10.0.0.1"+path, nil))
 			if body := w.Body.String(); !strings.Contains(body, string(api.ListenerDown)) || strings.Contains(body, "secret") != (clients == dataOwner) {

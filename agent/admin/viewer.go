@@ -20,7 +20,7 @@ type WebAccess struct {
 	// Admits reports whether the gateway admits clients. If not, its users and ACLs may be missing or
 	// outdated, so only the health is visible. It may be nil.
 	Admits func() bool
-	// Users can log in on a loopback address without HTTPS. With HTTPS, Server.Auth has the users. It may be
+	// Users can log in on a loopback address without HTTPS. With HTTPS, Server.Auth checks them. It may be
 	// nil.
 	Users *basicauth.Users
 	// LoginRequired hides messages, devices and actions from clients that have not logged in.
@@ -90,10 +90,7 @@ func hidesDevices(r *http.Request) bool {
 	return v != nil && !v.maySeeDevices()
 }
 
-var (
-	errNotOnNetwork = fault.Forbidden.Errorf("this address does not serve messages or devices")
-	errNotAdmitting = fault.Unavailable.Errorf("this gateway admits no clients until it runs the site config: see `cistern status`")
-)
+var errNotAdmitting = fault.Unavailable.Errorf("this gateway admits no clients until it runs the site config: see `cistern status`")
 
 // identify adds the viewer to the context of each request. It rejects none, because the health of the site is
 // visible without a login.
@@ -105,8 +102,6 @@ func (s *Server) identify(clients audience, h http.Handler) http.Handler {
 		v.needsAll = s.Web.NeedsAllACLs
 		_, _, hasCredentials := r.BasicAuth()
 		switch {
-		case clients == anyNetwork:
-			v.rejection = errNotOnNetwork
 		case s.Web.Admits != nil && !s.Web.Admits():
 			v.rejection = errNotAdmitting
 		case clients == authenticated:

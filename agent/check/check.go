@@ -15,7 +15,6 @@ import (
 
 	"cistern/agent/access"
 	"cistern/agent/admin"
-	"cistern/agent/admin/basicauth"
 	"cistern/agent/bridges"
 	"cistern/agent/config"
 	"cistern/agent/datadir"
@@ -61,10 +60,8 @@ func Config(c config.Config) (warnings []string, err error) {
 	for i := range c.MQTT.Listeners {
 		listeners[c.MQTT.Listeners[i].Address] = &c.MQTT.Listeners[i].Server
 	}
-	if files := c.Status.Files; files.CertFile != "" {
-		if _, err := basicauth.Open(files); err != nil {
-			return nil, fmt.Errorf("status http: %w", err)
-		}
+	if c.Status.CertFile != "" {
+		listeners[c.Status.HTTP] = &certs.Server{CertFile: c.Status.CertFile, KeyFile: c.Status.KeyFile}
 	}
 	for address, s := range listeners {
 		if address == "" || s.CertFile == "" {
@@ -148,18 +145,18 @@ func checkReadable(uid int, secrets []string) (errs []error) {
 // checkSocket returns an error if the status socket can't be created. If the data directory is not usable, its error
 // is not repeated for a socket in it.
 func checkSocket(c *config.Config, dataIsUsable bool) error {
-	s, err := admin.NewServer(c)
+	socket, err := c.SocketPath()
 	if err != nil {
 		return err
 	}
 	if c.Status.Socket == "" && !dataIsUsable {
 		return nil
 	}
-	dir := filepath.Dir(s.Socket)
+	dir := filepath.Dir(socket)
 	if _, err := os.Stat(dir); err != nil && c.Status.Socket != "" {
 		return fault.WithHint(fmt.Errorf("socket in [status]: %w", err), "create that directory, or omit socket")
 	}
-	return listen.Explain("", admin.TrySocket(s.Socket, probePath(dir)))
+	return listen.Explain("", admin.TrySocket(socket, probePath(dir)))
 }
 
 // SiteConfig validates a config that has a site config applied to it.

@@ -8,7 +8,7 @@ import (
 )
 
 // version and commit are set by make and the release build (-ldflags "-X cistern/agent/cli.version=... -X
-// cistern/agent/cli.commit=..."): see cross/packaging/release/version. The default is for a plain go build. Go
+// cistern/agent/cli.commit=..."): see cross/packaging/version. The default is for a plain go build. Go
 // could record the commit of a git clone, but then a build without a clone would differ.
 var version, commit = "0.10.0+dev", ""
 

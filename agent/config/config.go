@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"cistern/agent/admin/basicauth"
 	"cistern/bridge/kafka/broker"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/record"
@@ -100,7 +99,10 @@ type Status struct {
 	HTTP   string        `toml:"http"`   // "" for none
 	Hosts  []string      `toml:"hosts"`  // additional host names for the HTTP server
 	Report time.Duration `toml:"report"` // 0: no reports
-	basicauth.Files
+
+	// The certificate of the HTTP server, in PEM. Without one, a network address gets a self-signed certificate.
+	CertFile string `toml:"cert_file"`
+	KeyFile  string `toml:"key_file"`
 }
 
 // Log configures the log level.

@@ -54,7 +54,7 @@ func (f *namedFile) isStamped() bool {
 // missingHint returns the hint to show when the file is missing.
 func (f *namedFile) missingHint() string {
 	switch {
-	case f.key == "mqtt.password_file", f.key == "status.password_file":
+	case f.key == "mqtt.password_file":
 		return "`cistern user add NAME --file " + *f.path + "` creates it"
 	case f.key == "site.key_file":
 		return "copy it from another gateway of the site; for a new site, `cistern site init` on your workstation creates it"

@@ -11,7 +11,6 @@ import (
 	"strconv"
 	"strings"
 
-	"cistern/agent/admin/basicauth"
 	"cistern/agent/config/configdata"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/operator"
@@ -102,11 +101,9 @@ func (d *document) validateGateway(c *Config) {
 	for _, name := range c.Status.Hosts {
 		d.require(name != "" && !strings.ContainsAny(name, "/*: "), "status.hosts", "", "has %q; must look like \"gateway-1.plant.example\"", name)
 	}
-	f := c.Status.Files
-	hasAll := f.CertFile != "" && f.KeyFile != "" && f.PasswordFile != ""
-	hasNone := f == basicauth.Files{}
-	d.require(hasAll || hasNone, "status", "", "cert_file, key_file and password_file go together")
-	d.require(hasNone || c.Status.HTTP != "", "status.cert_file", "add http, such as \":8443\"", "needs an address")
+	hasCertificate := c.Status.CertFile != ""
+	d.require(hasCertificate == (c.Status.KeyFile != ""), "status", "", "cert_file and key_file go together")
+	d.require(!hasCertificate || c.Status.HTTP != "", "status.cert_file", "add http, such as \":7612\"", "needs an address")
 	err = validateSocket(c.Status.Socket)
 	d.require(err == nil, "status.socket", "", "%s", err)
 

@@ -20,7 +20,7 @@ components:
     basic:
       type: http
       scheme: basic
-      description: Only on the TCP address. An MQTT user on a loopback address, or a user from `password_file` in `[status]` with HTTPS.
+      description: Only on the TCP address. Any MQTT user.
   responses:
     BadRequest:
       description: '`invalid`: the request is wrong in itself. Nothing was changed.'
@@ -4874,7 +4874,7 @@ paths:
         Served on `socket`, `site-port`.
       operationId: GetConfigLayers
       parameters:
-        - description: Another gateway of the site, to which the request is forwarded. Not on `tcp-network`.
+        - description: Another gateway of the site, to which the request is forwarded.
           in: query
           name: gateway
           schema:
@@ -5007,7 +5007,7 @@ paths:
           schema:
             default: false
             type: boolean
-        - description: Another gateway of the site, to which the request is forwarded. Not on `tcp-network`.
+        - description: Another gateway of the site, to which the request is forwarded.
           in: query
           name: gateway
           schema:
@@ -5630,7 +5630,7 @@ paths:
       description: |-
         Returns the short form of the status that the gateway sends upstream.
 
-        Served on `socket`, `site-port`, `tcp-loopback`, `tcp-https`, `tcp-network`.
+        Served on `socket`, `site-port`, `tcp-loopback`, `tcp-https`.
       operationId: GetReport
       responses:
         "200":
@@ -5660,7 +5660,6 @@ paths:
         - site-port
         - tcp-loopback
         - tcp-https
-        - tcp-network
   /api/v1/restore/prepare:
     post:
       description: |-
@@ -5910,10 +5909,10 @@ paths:
       description: |-
         Returns the gateway's complete state, like `cistern status --json`. A client of the TCP address that may not see devices gets it without their names.
 
-        Served on `socket`, `site-port`, `tcp-loopback`, `tcp-https`, `tcp-network`.
+        Served on `socket`, `site-port`, `tcp-loopback`, `tcp-https`.
       operationId: GetStatus
       parameters:
-        - description: Another gateway of the site, to which the request is forwarded. Not on `tcp-network`.
+        - description: Another gateway of the site, to which the request is forwarded.
           in: query
           name: gateway
           schema:
@@ -5952,7 +5951,6 @@ paths:
         - site-port
         - tcp-loopback
         - tcp-https
-        - tcp-network
   /api/v1/tail:
     get:
       description: |-
@@ -6374,7 +6372,7 @@ paths:
       description: |-
         Returns the active warnings. The status is 503 if one of them has the severity `error`.
 
-        Served on `socket`, `site-port`, `tcp-loopback`, `tcp-https`, `tcp-network`.
+        Served on `socket`, `site-port`, `tcp-loopback`, `tcp-https`.
       operationId: GetHealth
       responses:
         "200":
@@ -6406,13 +6404,12 @@ paths:
         - site-port
         - tcp-loopback
         - tcp-https
-        - tcp-network
   /metrics:
     get:
       description: |-
         Returns the metrics in the Prometheus text format. See metrics.md.
 
-        Served on `socket`, `site-port`, `tcp-loopback`, `tcp-https`, `tcp-network`.
+        Served on `socket`, `site-port`, `tcp-loopback`, `tcp-https`.
       operationId: GetMetrics
       responses:
         "200":
@@ -6440,4 +6437,3 @@ paths:
         - site-port
         - tcp-loopback
         - tcp-https
-        - tcp-network

@@ -70,7 +70,7 @@ func FilesOf(c *config.Config) (paths []string) {
 		paths = append(paths, t.Name)
 	}
 	for _, f := range c.Files() {
-		decidesAccess := strings.HasSuffix(f.Key, ".acl_file") || f.Key == "site.key_file" || f.Key == "status.password_file"
+		decidesAccess := strings.HasSuffix(f.Key, ".acl_file") || f.Key == "site.key_file"
 		if decidesAccess && !siteconfig.HasFile(c.Gateway.Data, f.Path) {
 			paths = append(paths, f.Path)
 		}

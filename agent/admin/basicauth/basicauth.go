@@ -35,12 +35,11 @@ const (
 	passwordTimeout    = 20 * time.Second // for a password check, which may queue behind others
 )
 
-// Files names the files that a server needs. They are reloaded when they change. The tags are the option
-// names in the config.
+// Files names the files that a server needs. They are reloaded when they change.
 type Files struct {
-	CertFile     string `toml:"cert_file"`     // PEM, followed by its CA certificates
-	KeyFile      string `toml:"key_file"`      // PEM
-	PasswordFile string `toml:"password_file"` // as for MQTT users
+	CertFile     string // PEM, followed by its CA certificates
+	KeyFile      string // PEM
+	PasswordFile string // as for MQTT users
 }
 
 // Errors of Users.Check, besides those of auth.Authenticator.
@@ -103,26 +102,27 @@ type Guard struct {
 	table *admission.Table
 }
 
-// Open reads the files.
+// Open returns a Guard for the users in a password file. It fails if one of the files can't be used.
 func Open(f Files) (*Guard, error) {
 	file, err := users.Watch(f.PasswordFile)
 	if err != nil {
 		return nil, err
 	}
-	reloader := certs.Server{CertFile: f.CertFile, KeyFile: f.KeyFile}.Open()
+	return NewGuard(users.NewVerifier(file), f.CertFile, f.KeyFile)
+}
+
+// NewGuard returns a Guard for the users of v. It fails if the PEM files hold no certificate with its key.
+func NewGuard(v *users.Verifier, certFile, keyFile string) (*Guard, error) {
+	reloader := certs.Server{CertFile: certFile, KeyFile: keyFile}.Open()
 	if _, err := reloader.Certificate(); err != nil {
 		return nil, err
 	}
-	return &Guard{users: NewUsers(users.NewVerifier(file), failureRate, failureBurst), certs: reloader, table: admission.NewTable(maxUnauthenticated, maxClients, "", "", nil)}, nil
+	return &Guard{users: NewUsers(v, failureRate, failureBurst), certs: reloader, table: admission.NewTable(maxUnauthenticated, maxClients, "", "", nil)}, nil
 }
 
-// Problems returns any problems with the files. address names the listener.
+// Problems returns any problems with the certificate. address names the listener.
 func (g *Guard) Problems(address string, now time.Time) []problem.Problem {
-	list := auth.CertificateProblems(address, g.certs, now)
-	if err := g.users.verifier.Problem(); err != nil {
-		list = append(list, problem.Problem{Kind: problem.FileInvalid, Reason: err.Error()})
-	}
-	return list
+	return auth.CertificateProblems(address, g.certs, now)
 }
 
 // Protect wraps the handler of s so that only authenticated users reach it. s must not have started, must
