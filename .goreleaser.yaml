@@ -1,5 +1,6 @@
 # The files of a release: see cross/packaging/release/README.md. `make release` runs GoReleaser with it, and sets Go's environment.
-# It also sets the version, the commit and its time, since GoReleaser ignores a repository without a remote.
+# It also sets the version, the commit and its time, since GoReleaser ignores a repository without a remote. The Debian
+# packages and build/documents exist by then.
 version: 2
 project_name: cistern
 dist: build/goreleaser
@@ -7,23 +8,14 @@ dist: build/goreleaser
 snapshot:
   version_template: "{{ .Env.VERSION }}"
 
-before:
-  hooks:
-    - cross/packaging/release/documents {{ .Version }} build/documents
-
 builds:
-  # armhf means ARMv7 in Debian, and ARMv6 on Raspberry Pi OS. Programs for ARMv6 run on both.
   - &build
-    id: armhf
+    id: armv6
     targets: [linux_arm_6]
     main: ./agent/cistern
     flags: [-trimpath]
     ldflags: ["-s -w -X cistern/agent/cli.version={{ .Version }} -X cistern/agent/cli.commit={{ .Env.COMMIT }}"]
     mod_timestamp: "{{ .Env.SOURCE_DATE_EPOCH }}"
-    hooks:
-      post:
-        - &deb >-
-          cross/packaging/release/deb "{{ .Path }}" {{ if .Arm }}armhf{{ else }}{{ .Arch }}{{ end }} {{ .Version }} build/goreleaser
   - <<: *build
     id: armv7
     targets: [linux_arm_7]
@@ -32,9 +24,9 @@ builds:
         - &image >-
           cross/packaging/release/image "{{ .Path }}" linux/{{ .Arch }}{{ with .Arm }}/v{{ . }}{{ end }} {{ .Version }}
           build/goreleaser/cistern_{{ .Version }}_image_{{ .Arch }}{{ with .Arm }}v{{ . }}{{ end }}.tar.gz
-  - {<<: *build, id: 64-bit, targets: [linux_arm64_v8.0, linux_amd64_v1], hooks: {post: [*deb, *image]}}
+  - {<<: *build, id: 64-bit, targets: [linux_arm64_v8.0, linux_amd64_v1], hooks: {post: [*image]}}
   # The commands for operators. A gateway needs Linux.
-  - {<<: *build, id: workstation, targets: [darwin_arm64_v8.0, windows_amd64_v1], hooks: {}}
+  - {<<: *build, id: workstation, targets: [darwin_arm64_v8.0, windows_amd64_v1]}
 
 archives:
   - name_template: "cistern_{{ .Version }}_{{ .Os }}_{{ .Arch }}{{ with .Arm }}v{{ . }}{{ end }}"
@@ -54,7 +46,7 @@ sboms:
 
 checksum:
   name_template: SHA256SUMS
-  extra_files: [&debs {glob: build/goreleaser/*.deb}, &images {glob: build/goreleaser/*_image_*}]
+  extra_files: [&debs {glob: build/release-debs/*.deb}, &images {glob: build/goreleaser/*_image_*}]
 
 signs:
   - artifacts: checksum

@@ -2,7 +2,7 @@
 # The checks of .ci/run, make verify and make explore are in .ci/checks.
 
 GO          ?= go
-VERSION      = $(shell cross/packaging/release/version)
+VERSION      = $(shell GOOS= GOARCH= $(GO) run ./cross/packaging/version)
 COMMIT       = $(shell git rev-parse HEAD 2>/dev/null)
 LINKER       = -s -w -X cistern/agent/cli.version=$(VERSION) -X cistern/agent/cli.commit=$(COMMIT)
 
@@ -109,17 +109,13 @@ else
 endif
 	@chmod 755 $(CONTAINER_FILES)/cistern
 
-# The packaging tools are compiled once. A Debian package needs only nfpm.
-NFPM       = 2.48.0
+# The tools for a release are compiled once.
 GORELEASER = 2.15.4
 CYCLONEDX  = 1.10.0
-TOOLS      = $(CURDIR)/build/tools-$(NFPM)-$(GORELEASER)-$(CYCLONEDX)
+TOOLS      = $(CURDIR)/build/tools-$(GORELEASER)-$(CYCLONEDX)
 SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct 2>/dev/null || date +%s)
 # A package must not depend on the environment of the host that builds it.
 PACKAGING = PATH="$(TOOLS):$$PATH" SOURCE_DATE_EPOCH=$(SOURCE_DATE_EPOCH) GOFLAGS=-buildvcs=false GOWORK=off GOEXPERIMENT= GOFIPS140=off
-$(TOOLS)/nfpm:
-	@echo 'compiling nfpm, only this time: about a minute on two cores'
-	@GOBIN=$(TOOLS) $(GO) install github.com/goreleaser/nfpm/v2/cmd/nfpm@v$(NFPM)
 $(TOOLS)/goreleaser:
 	@echo 'compiling GoReleaser, only this time: about 5 minutes on two cores'
 	@GOBIN=$(TOOLS) $(GO) install github.com/goreleaser/goreleaser/v2@v$(GORELEASER)
@@ -129,25 +125,20 @@ $(TOOLS)/cyclonedx-gomod:
 
 ARCH = $(subst arm ,armhf,$(shell $(GO) env GOHOSTARCH) )
 OUT  = build/$@
-deb: $(TOOLS)/nfpm ## build/deb: the Debian package for this machine, or for ARCH=arm64, armhf or amd64
-	@test -z '$(filter-out armhf arm64 amd64,$(ARCH))' || { echo 'unknown ARCH=$(ARCH): use armhf, arm64 or amd64' >&2; exit 2; }
+deb: ## build/deb: the Debian package for this machine, or for ARCH=arm64, armhf or amd64
 	@echo 'making the package of $(VERSION) for $(strip $(ARCH)): about 30 s on two cores, and 3 minutes the first time'
-	@$(PACKAGING) cross/packaging/release/documents '$(VERSION)' build/documents
-	@set -e; for arch in $(ARCH); do \
-		$(PACKAGING) GOOS=linux GOARCH=$${arch%hf} GOARM=6 GOARM64=v8.0 GOAMD64=v1 \
-			$(GO) build -trimpath -ldflags='$(LINKER)' -o build/linux-$$arch/ ./agent/cistern; \
-		$(PACKAGING) cross/packaging/release/deb build/linux-$$arch/cistern $$arch '$(VERSION)' $(OUT); \
-	done
+	@$(GO) run -C cross/packaging/makedeb . -version '$(VERSION)' -out '$(OUT)' $(ARCH)
 
 # The workflow sets RELEASE_KEY, and PUBLISH to the flags for an upload.
 RELEASE_KEY ?= build/test-key
-release: $(TOOLS)/nfpm $(TOOLS)/goreleaser $(TOOLS)/cyclonedx-gomod ## build/release: binaries, packages, images, SBOMs and signed checksums (buildah, ssh-keygen)
+release: $(TOOLS)/goreleaser $(TOOLS)/cyclonedx-gomod ## build/release: binaries, packages, images, SBOMs and signed checksums (buildah, ssh-keygen)
 	@echo 'making the release $(VERSION): about 3 minutes on two cores, and 10 minutes the first time'
 	@command -v buildah >/dev/null && command -v ssh-keygen >/dev/null || { echo 'first run: sudo apt install buildah openssh-client' >&2; exit 1; }
 	@test -e build/test-key || ssh-keygen -q -t ed25519 -N '' -C 'for tests only' -f build/test-key
 	@key=$$(ssh-keygen -y -f $(RELEASE_KEY)) && echo "cistern $$key" >build/allowed_signers
+	@rm -rf build/release-debs && $(MAKE) --no-print-directory deb ARCH='armhf arm64 amd64' OUT=build/release-debs
 	@$(PACKAGING) VERSION='$(VERSION)' COMMIT=$(COMMIT) COMMIT_DATE=$$(date -u -d @$(SOURCE_DATE_EPOCH) +%FT%TZ) RELEASE_KEY=$(RELEASE_KEY) \
 		goreleaser release --clean $(or $(PUBLISH),--snapshot)
 	@rm -rf build/release && mkdir build/release && cp build/allowed_signers build/release/
-	@cd build/goreleaser && cp SHA256SUMS SHA256SUMS.sig $$(cut -c67- SHA256SUMS) ../release/
+	@cd build/goreleaser && cp ../release-debs/* . && cp SHA256SUMS SHA256SUMS.sig $$(cut -c67- SHA256SUMS) ../release/
 	@ls -sh1 build/release && echo 'signed with $(RELEASE_KEY)'

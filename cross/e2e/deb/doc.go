@@ -1,4 +1,4 @@
 // Package deb tests the Debian packages in containers and emulators: installation, SD card provisioning,
 // upgrades and power cuts. The packages' units and scripts are in cross/packaging/deb, and
-// cross/packaging/release/nfpm.yaml lists all their files.
+// cross/packaging/makedeb/nfpm.yaml lists all their files.
 package deb

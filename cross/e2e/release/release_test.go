@@ -94,11 +94,10 @@ func checkImages(t *testing.T) {
 	}
 }
 
-// checkReproducible rebuilds a package in another directory with an empty cache. It is the one for this host,
-// since the generator of its manual pages needs the same code compiled.
+// checkReproducible rebuilds a package in another directory with an empty cache.
 func checkReproducible(t *testing.T) {
 	dir := t.TempDir()
-	shell(t, root, "tar -c --exclude=./build . | tar -x --touch -C "+dir+"; mkdir "+dir+"/build; cp -r build/tools-* "+dir+"/build/")
+	shell(t, root, "tar -c --exclude=./build . | tar -x --touch -C "+dir)
 	shell(t, dir, "GOCACHE=$PWD/build/cache make deb ARCH="+runtime.GOARCH+" VERSION="+version)
 	deb := prefix + runtime.GOARCH + ".deb"
 	if read(t, deb) != read(t, dir+"/build/deb/"+filepath.Base(deb)) {

@@ -5,6 +5,7 @@ package release
 import (
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"testing"
 )
@@ -19,8 +20,8 @@ func TestVersionFollowsTheChangelog(t *testing.T) {
 		t.Setenv(name, "test")
 	}
 	t.Setenv("GIT_CONFIG_GLOBAL", os.DevNull)
-	dir := t.TempDir()
-	shell(t, ".", "install -D "+root+"/cross/packaging/release/version '"+dir+"/cross/packaging/release/version'")
+	dir, tool := t.TempDir(), filepath.Join(t.TempDir(), "version")
+	shell(t, root, "go build -o "+tool+" ./cross/packaging/version")
 	const commit = "; git add -A; git commit -q --allow-empty -m x"
 	for _, step := range []struct{ script, want string }{
 		{`printf '## Unreleased\n## 0.8.0\n' >CHANGELOG.md`, "0.8.0+dev"},
@@ -33,7 +34,7 @@ func TestVersionFollowsTheChangelog(t *testing.T) {
 		{`printf '## 0.10.0\n## 0.9.0\n' >CHANGELOG.md` + commit, "0.10.0"},
 		{":" + commit + `; git clone -q --depth 1 "file://$PWD" shallow; cd shallow`, "0.10.0+gHASH"},
 	} {
-		got := shell(t, dir, step.script+"; cross/packaging/release/version")
+		got := shell(t, dir, step.script+"; "+tool)
 		if got = regexp.MustCompile(`g[0-9a-f]{7}`).ReplaceAllString(got, "gHASH"); got != step.want {
 			t.Errorf("after %s: got %s, want %s", step.script, got, step.want)
 		}

@@ -1,4 +1,4 @@
-# The Debian package, for `make deb` and `make release` alike. The script `deb` runs nfpm with it and sets the variables.
+# The Debian package, for `make deb`, `make release` and SD cards alike. main.go sets the variables.
 # Paths are relative to the repository's root. All files get the time in SOURCE_DATE_EPOCH.
 name: cistern
 version: ${VERSION}
@@ -13,7 +13,6 @@ description: |
   and reaches the upstream Kafka cluster or MQTT broker, however long the
   uplink was down.
 depends: [systemd]
-deb: {compression: xz} # the dpkg of Debian 11 does not support zstd
 scripts:
   postinstall: cross/packaging/deb/postinst
   preremove: cross/packaging/deb/prerm
