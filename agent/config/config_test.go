@@ -105,7 +105,7 @@ func TestLimitsInSample(t *testing.T) {
 		table, key string
 		low, high  int64
 	}{
-		{"site", "bootstrap_expect", 1, metadata.MaxMembers},
+		{"site", "bootstrap_expect", 0, metadata.MaxMembers},
 		{"[stream]", "partitions", 1, metadata.MaxPartitions},
 		{"[stream]", "replicas", 0, metadata.MaxReplicas},
 		{"[stream]", "min_insync", 0, metadata.MaxReplicas},

@@ -22,7 +22,7 @@ type joinState struct {
 	siteAddress string   // address of this gateway's site port
 	gossip      string   // address on which this gateway listens for gossip
 
-	reachable, expect int // gateways that gossip reaches, and that are needed to form a site (0 if invited to one)
+	reachable, expect int // gateways that gossip reaches, and that are needed to form a site (0 if it only joins one)
 	search            gossip.DiscoveryStatus
 	advertised        string   // the gossip address that this gateway advertises
 	remembered        []string // gossip addresses of other gateways
@@ -90,8 +90,11 @@ func (j *joinState) reason() string {
 func (j *joinState) tooFewReason() string {
 	count := fmt.Sprintf("%d of %d gateways reachable", j.reachable, j.expect)
 	switch {
-	case j.expect == 0 && len(j.remembered) > 0:
+	case j.expect == 0 && j.reachable == 1 && len(j.remembered) > 0:
 		return fmt.Sprintf("it was invited to a site, and can't reach %s: allow UDP and TCP to that port, and to %s", strings.Join(j.remembered, ", "), j.advertised)
+	case j.expect == 0:
+		return "it only joins a site, and has found none. Start the site's other gateways. Across routers, or if multicast is blocked, list them in `join` in [site]. " +
+			"If none of them has the site's data any more, start a new site: see docs/guides/install.md#replace-a-gateway"
 	case !j.search.Enabled || j.reachable >= j.expect:
 		return ""
 	case len(j.search.Absent) > 0:

@@ -33,6 +33,8 @@ func TestJoinStateReason(t *testing.T) {
 		"mDNS fails":            {&joinState{reachable: 2, expect: 3, search: gossip.DiscoveryStatus{Enabled: true, Err: late}}, "2 of 3 gateways reachable, and mDNS can't search. Instead of mDNS, set `join = ["},
 		"found, port closed":    {&joinState{reachable: 1, expect: 3, search: gossip.DiscoveryStatus{Enabled: true, Absent: []string{"10.0.0.8:7610"}}}, "mDNS has found 10.0.0.8:7610"},
 		"invited, port closed":  {&joinState{reachable: 1, remembered: []string{"10.0.0.8:7610"}}, "it was invited to a site, and can't reach 10.0.0.8:7610"},
+		"no site to join":       {&joinState{reachable: 1, search: gossip.DiscoveryStatus{Enabled: true}}, "it only joins a site, and has found none"},
+		"two wait for a site":   {&joinState{reachable: 2, remembered: []string{"10.0.0.8:7610"}}, "it only joins a site, and has found none"},
 		"name taken":            {&joinState{site: "x", leader: "g1", seesLeader: true, registerErr: taken.Err()}, "rename one of them"},
 	} {
 		if got := test.state.reason(); !strings.Contains(got, test.want) || (got != "" && test.want == "") {
