@@ -21,7 +21,7 @@ const (
 // commandEnv is the environment in which the test binary is the cistern command.
 var commandEnv = []string{
 	runMainEnv + "=1",
-	operatorKeyEnv + "=operator.key",
+	"CISTERN_OPERATOR_KEY=operator.key",
 	"TERM=xterm",
 	"GORACE=atexit_sleep_ms=0", // the race detector would otherwise delay each exit by a second
 }

@@ -1,18 +1,14 @@
 package cli
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
-	"path/filepath"
 
 	"github.com/spf13/cobra"
 
 	"cistern/agent/host/privdrop"
 	"cistern/bridge/auth/operator"
-	"cistern/gossip/base/atomicfile"
 )
 
 const operatorHelp = `Operator prints the public half of your operator key, which you use to manage
@@ -41,9 +37,6 @@ its public key to the config of each gateway:
 
 `
 
-// operatorKeyEnv is the environment variable with the path of the operator key.
-const operatorKeyEnv = "CISTERN_OPERATOR_KEY"
-
 // operatorFlag is the flag for the file with the operator key.
 type operatorFlag struct{ file string }
 
@@ -51,14 +44,10 @@ func (f *operatorFlag) add(c *cobra.Command) { globalString(c, "operator-key", &
 
 // find returns the path of the key file, and whether the user specified it.
 func (f *operatorFlag) find() (path string, named bool) {
-	if named := cmp.Or(f.file, os.Getenv(operatorKeyEnv)); named != "" {
-		return named, true
+	if f.file != "" {
+		return f.file, true
 	}
-	dir, err := os.UserConfigDir()
-	if err != nil {
-		return "operator.key", false // a service or container without a home directory
-	}
-	return filepath.Join(dir, "cistern", "operator.key"), false
+	return operator.DefaultPath()
 }
 
 // load returns the operator key, or nil if this user has none.
@@ -77,17 +66,8 @@ func (f *operatorFlag) load() (*operator.Key, error) {
 // loadOrCreate returns the operator key and its path. If there is no key, it creates one.
 func (f *operatorFlag) loadOrCreate() (k *operator.Key, path string, err error) {
 	path, _ = f.find()
-	if k, err = operator.Load(path); !errors.Is(err, fs.ErrNotExist) {
-		return k, path, err
-	}
-	host, _ := os.Hostname()
-	if k, err = operator.Generate(cmp.Or(os.Getenv("USER"), "operator") + "@" + host); err != nil {
-		return nil, path, err
-	}
-	if err := atomicfile.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return nil, path, err
-	}
-	return k, path, k.Save(path)
+	k, err = operator.LoadOrCreate(path)
+	return k, path, err
 }
 
 func newOperator() *cobra.Command {

@@ -77,9 +77,10 @@ func newRoot() *cobra.Command {
 		}
 	}
 	group("Everyday", newStatus(), newDevices(), newTail(), newFleet(), newVerify(), newSend())
-	group("Set up", newRun(), newConfig(), newCheck(), newUser(), newSite(), newOperator(), newCard(), newImportMosquitto())
+	group("Set up", newRun(), newConfig(), newCheck(), newUser(), newSite(), newOperator(), newImportMosquitto())
 	group("Maintain", newDrain(), newPartitions(), newDismiss(), newBackup(), newRestore(), newAudit())
 	group("Troubleshoot", newBundle(), newBoard(), newDump(), newVersion())
+	root.AddCommand(newCheckCard())
 	for _, more := range taggedCommands {
 		root.AddCommand(more())
 	}

@@ -1,16 +1,11 @@
 package cli
 
 import (
-	"archive/tar"
-	"bytes"
-	"compress/gzip"
 	"flag"
 	"fmt"
 	"os"
 	"strconv"
-	"strings"
 	"testing"
-	"testing/fstest"
 
 	"github.com/rogpeppe/go-internal/testscript"
 
@@ -30,7 +25,6 @@ import (
 //	fake [FLAGS] FILE      start a fake gateway that returns the status in FILE
 //	[!] requests REGEXP    expect a match in the admin requests to the fake gateway, one per line
 //	fixture NAME           prepare what commands can't: see fixtures
-//	deb FILE VERSION ARCH  write a package that has only a control file
 //	mode FILE MODE         expect these permissions
 //	flip FILE OFFSET       flip one bit
 func TestScripts(t *testing.T) {
@@ -53,7 +47,6 @@ func scriptParams(dir string) testscript.Params {
 			"fake":     plain((*script).fake),
 			"requests": negatable((*script).requests),
 			"fixture":  plain((*script).fixture),
-			"deb":      plain((*script).deb),
 			"mode":     plain((*script).mode),
 			"flip":     plain((*script).flip),
 		},
@@ -153,23 +146,6 @@ func (s *script) requests(neg bool, args []string) {
 func (s *script) fixture(args []string) {
 	s.require(len(args) == 1 && fixtures[args[0]] != nil, "fixture NAME, with a name in fixture_test.go")
 	fixtures[args[0]](s)
-}
-
-func (s *script) deb(args []string) {
-	s.require(len(args) == 3, "deb FILE VERSION ARCH")
-	control := fmt.Appendf(nil, "Package: cistern\nVersion: %s\nArchitecture: %s\n", args[1], args[2])
-	var compressed bytes.Buffer
-	compressor := gzip.NewWriter(&compressed)
-	archive := tar.NewWriter(compressor)
-	s.Check(archive.AddFS(fstest.MapFS{"control": {Data: control}}))
-	s.Check(archive.Close())
-	s.Check(compressor.Close())
-	member := func(name string, content []byte) string {
-		padding := strings.Repeat("\n", len(content)%2)
-		return fmt.Sprintf("%-48s%-10d`\n%s%s", name, len(content), content, padding)
-	}
-	deb := "!<arch>\n" + member("control.tar.gz", compressed.Bytes()) + member("data.tar", make([]byte, 1<<20))
-	s.Check(os.WriteFile(s.MkAbs(args[0]), []byte(deb), 0o644))
 }
 
 func (s *script) mode(args []string) {

@@ -115,6 +115,8 @@ func (i *siteInit) check(c *cobra.Command) error {
 		return usageError("remove --key-file", "--install puts the key next to the config")
 	case !i.install && i.config != "":
 		return usageError("add --install", "--config changes a gateway")
+	case i.Gateways == 0:
+		return usageError("", "--gateways: is 0; a site needs at least one gateway")
 	}
 	if _, err := operator.ParsePublic(i.Operator); err != nil && i.Operator != "" {
 		return usageError("`cistern operator` prints it; put it in quotes", "--operator: %w", err)
@@ -162,7 +164,7 @@ func (i *siteInit) print(c *cobra.Command) error {
 	} else if err != nil {
 		return err
 	}
-	if err := printf(c, "%s", i.Text(false)); err != nil {
+	if err := printf(c, "%s", i.Text()); err != nil {
 		return err
 	}
 	fmt.Fprintf(c.ErrOrStderr(), siteInitNext, i.KeyFile, k.Fingerprint(), filepath.Base(i.KeyFile), i.Gateways)

@@ -4,9 +4,11 @@
 // It only adds files to the SD card's FAT partition, which every operating system can write to:
 //
 //	vendor-data                the trigger: makes cloud-init run cistern/setup on every boot, if it exists
+//	cistern.json               which gateway of which site the card is; it stays after the installation
 //	cistern/setup              installs and configures the gateway, then deletes the directory
-//	cistern/cistern_ARCH.deb   the package, one per architecture
+//	cistern/cistern_ARCH.deb   the package
 //	cistern/site/              the files for /etc/cistern
+//	cistern/first.json         only on the card that starts a new site: see [Content]
 //
 // Raspberry Pi Imager never writes vendor-data, so its customizations are preserved. See firmware/README.md
 // for the rationale.
@@ -15,14 +17,18 @@ package card
 import (
 	"bytes"
 	_ "embed"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
 	"os"
 	"path"
+	"path/filepath"
 	"slices"
 	"strings"
+
+	"cistern/gossip/base/atomicfile"
 )
 
 //go:embed setup
@@ -37,44 +43,114 @@ const trigger = `#cloud-boothook
 
 // Names on the FAT partition.
 const (
-	installDir  = "cistern"
-	setupFile   = installDir + "/setup"
-	triggerFile = "vendor-data"
-	// UserDataFile holds the cloud-init configuration: user, SSH key, time zone.
-	UserDataFile = "user-data"
+	installDir   = "cistern"
+	setupFile    = installDir + "/setup"
+	firstFile    = installDir + "/first.json"
+	identityFile = "cistern.json"
+	triggerFile  = "vendor-data"
 )
 
-// ErrWrongSystem means that the installed system has no cloud-init to run the setup script.
+// ErrWrongSystem means that a directory is not the boot drive of a system that can run the setup script.
 var ErrWrongSystem = errors.New(`not the "bootfs" drive of Raspberry Pi OS with cloud-init: ` +
 	"flash Raspberry Pi OS Lite (Trixie) from 24 November 2025 or later, not the legacy image, and reinsert the SD card")
 
-// Content lists the files to put on an SD card, as paths on this host.
-type Content struct {
-	Packages  map[string]string // keyed by Debian architecture
-	Site      map[string]string // keyed by slash-separated path under /etc/cistern
-	UserData  string            // replaces the customizations of Raspberry Pi Imager; "" for none
-	Downgrade bool              // install the package even if the gateway has a newer version
+// Identity says which gateway an SD card is. It is not secret.
+type Identity struct {
+	Site    string `json:"site"` // the fingerprint of the site key
+	Gateway string `json:"gateway"`
 }
 
-// Write adds c to an SD card, replacing the directory from any earlier Write. place is either the mounted FAT
-// partition or an image file of the whole SD card. hasBooted reports whether the SD card appears to have
-// booted before it had the trigger, in which case cloud-init may ignore the trigger.
-func Write(target string, c Content) (hasBooted bool, err error) {
+// Drive is the mounted FAT partition of an SD card.
+type Drive struct {
+	Architectures []string // the Debian architectures that its system may have
+
+	Identity    Identity // from an earlier Write; zero after flashing
+	IsInstalled bool     // it may have run as that gateway
+	IsFirst     bool     // an earlier Write made it start a new site, which it has not done yet
+
+	// MayIgnoreTrigger reports whether the SD card appears to have booted before it had the trigger. cloud-init
+	// may then have cached the missing file.
+	MayIgnoreTrigger bool
+
+	dir string
+}
+
+// Open inspects the drive that is mounted at dir, and changes nothing. It returns [ErrWrongSystem] or another
+// error if the trigger would not work, or would overwrite someone else's file.
+func Open(dir string) (*Drive, error) {
+	info, err := os.Stat(dir)
+	if err != nil {
+		return nil, errors.Unwrap(err) // drop the path, which the caller adds
+	}
+	if !info.IsDir() {
+		return nil, errors.New(`not a directory: flash the SD card, reinsert it, and pass the path of its drive "bootfs"`)
+	}
+	d := &Drive{dir: dir}
+	kernelLine, err := os.ReadFile(d.path("cmdline.txt"))
+	if errors.Is(err, fs.ErrPermission) {
+		return nil, err
+	}
+	if err != nil || !d.has("meta-data") {
+		return nil, ErrWrongSystem
+	}
+	existing, _ := os.ReadFile(d.path(triggerFile))
+	if len(existing) > 0 && !bytes.Contains(existing, []byte(setupFile)) {
+		return nil, fmt.Errorf("a %s file already exists: move its contents to user-data and delete it", triggerFile)
+	}
+	if err := atomicfile.ReadJSON(d.path(identityFile), &d.Identity); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("%s is damaged: %w", identityFile, err)
+	}
+	// The first boot removes the word "resize" from the kernel's command line.
+	hasBooted := !slices.Contains(strings.Fields(string(kernelLine)), "resize")
+	d.MayIgnoreTrigger = hasBooted && len(existing) == 0
+	d.IsInstalled = d.Identity != Identity{} && (hasBooted || !d.has(setupFile))
+	d.IsFirst = d.has(firstFile)
+	d.Architectures = d.architectures()
+	return d, nil
+}
+
+// path returns the path on this host for a slash-separated name on the partition.
+func (d *Drive) path(name string) string { return filepath.Join(d.dir, filepath.FromSlash(name)) }
+
+func (d *Drive) has(name string) bool {
+	_, err := os.Stat(d.path(name))
+	return err == nil
+}
+
+// architectures tells the system by its kernels. A 32-bit image has the 64-bit kernel too.
+func (d *Drive) architectures() []string {
+	switch {
+	case d.has("kernel.img") || d.has("kernel7.img"):
+		return []string{"armhf"}
+	case d.has("kernel8.img"):
+		return []string{"arm64"}
+	}
+	return []string{"arm64", "armhf"}
+}
+
+// Content is what to put on an SD card. Its maps name files on this host.
+type Content struct {
+	Identity  Identity
+	Packages  map[string]string // keyed by Debian architecture
+	Site      map[string]string // keyed by slash-separated path under /etc/cistern
+	Downgrade bool              // install the package even if the gateway has a newer version
+	// First becomes site.json in the data directory, unless that exists. It allows the gateway to start a new
+	// site once. It is nil for a card that joins a site.
+	First []byte
+}
+
+// Write adds c to the SD card, replacing the directory from any earlier Write. If it fails, the next boot
+// installs nothing.
+func (d *Drive) Write(c Content) error {
 	files, err := c.read()
 	if err != nil {
-		return false, err
+		return err
 	}
-	d, err := openDrive(target)
-	if err == nil {
-		hasBooted, err = inspect(d)
+	if err := d.replace(files); err != nil {
+		_ = os.RemoveAll(d.path(installDir)) // it may have keys; err is the cause if this fails too
+		return err
 	}
-	if err == nil {
-		err = write(d, files)
-	}
-	if err != nil {
-		return false, fmt.Errorf("%s: %w", target, err)
-	}
-	return hasBooted, nil
+	return nil
 }
 
 // read returns the contents of every file except the setup script, keyed by name on the partition.
@@ -94,10 +170,13 @@ func (c *Content) read() (files map[string][]byte, err error) {
 		folded[strings.ToLower(name)] = name
 		paths[installDir+"/site/"+name] = file
 	}
-	if c.UserData != "" {
-		paths[UserDataFile] = c.UserData
-	}
 	files = map[string][]byte{triggerFile: []byte(trigger)}
+	if files[identityFile], err = json.Marshal(c.Identity); err != nil {
+		return nil, err
+	}
+	if c.First != nil {
+		files[firstFile] = c.First
+	}
 	if c.Downgrade {
 		files[installDir+"/downgrade"] = nil
 	}
@@ -105,9 +184,6 @@ func (c *Content) read() (files map[string][]byte, err error) {
 		if files[name], err = os.ReadFile(file); err != nil {
 			return nil, err
 		}
-	}
-	if bytes.Contains(files[UserDataFile], []byte("ssh_authorized_keys")) {
-		files["ssh"] = nil // Raspberry Pi OS starts its SSH server only if this file exists
 	}
 	return files, nil
 }
@@ -124,25 +200,9 @@ func isValidName(name string) bool {
 	return fs.ValidPath(name) && !strings.HasPrefix(path.Base(name), "._")
 }
 
-// inspect returns an error if the trigger would not work or would overwrite someone else's file.
-func inspect(d drive) (hasBooted bool, err error) {
-	if _, err := d.read("meta-data"); errors.Is(err, fs.ErrNotExist) {
-		return false, ErrWrongSystem
-	} else if err != nil {
-		return false, err
-	}
-	existing, _ := d.read(triggerFile)
-	if len(existing) > 0 && !bytes.Contains(existing, []byte(setupFile)) {
-		return false, fmt.Errorf("a %s file already exists: move its contents to %s and delete it", triggerFile, UserDataFile)
-	}
-	// The first boot removes the word "resize" from the kernel's command line.
-	line, err := d.read("cmdline.txt")
-	return len(existing) == 0 && err == nil && !slices.Contains(strings.Fields(string(line)), "resize"), nil
-}
-
-// write writes the setup script last, so that an SD card that is pulled too early installs nothing.
-func write(d drive, files map[string][]byte) error {
-	if err := d.removeAll(installDir); err != nil {
+// replace writes the setup script last, so that an SD card that is pulled too early installs nothing.
+func (d *Drive) replace(files map[string][]byte) error {
+	if err := os.RemoveAll(d.path(installDir)); err != nil {
 		return err
 	}
 	for _, name := range slices.Sorted(maps.Keys(files)) {
@@ -150,6 +210,12 @@ func write(d drive, files map[string][]byte) error {
 			return err
 		}
 	}
-	// Git for Windows may have converted the line endings to CRLF, which sh does not accept.
-	return d.write(setupFile, bytes.ReplaceAll(setup, []byte("\r"), nil))
+	return d.write(setupFile, setup)
+}
+
+func (d *Drive) write(name string, content []byte) error {
+	if err := atomicfile.MkdirAll(d.path(path.Dir(name)), 0o700); err != nil {
+		return err
+	}
+	return atomicfile.WriteBytes(d.path(name), content)
 }

@@ -1,10 +1,9 @@
 package card
 
 import (
-	"errors"
 	"fmt"
+	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -12,35 +11,22 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// eachDrive runs a test against a mounted drive and against an image file, both containing files.
-func eachDrive(t *testing.T, files map[string]string, test func(t *testing.T, target string, d drive)) {
-	for name, makeDrive := range map[string]func(*testing.T) string{"drive": (*testing.T).TempDir, "image": newImage} {
-		t.Run(name, func(t *testing.T) {
-			target := makeDrive(t)
-			d, err := openDrive(target)
-			await.NoError(t, err)
-			for name, text := range files {
-				await.NoError(t, d.write(name, []byte(text)))
-			}
-			test(t, target, d)
-		})
+// flashed returns a directory with the files of a new SD card, and others.
+func flashed(t *testing.T, others map[string]string) string {
+	dir := t.TempDir()
+	files := map[string]string{"meta-data": "m", "user-data": "u", "cmdline.txt": "rootwait resize\n"}
+	maps.Copy(files, others)
+	for name, text := range files {
+		await.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
 	}
+	return dir
 }
 
-// newImage returns an image file whose first partition begins at 4 MiB.
-func newImage(t *testing.T) string {
-	if _, err := exec.LookPath("mformat"); err != nil {
-		t.Skip(err)
-	}
-	path, mbr := filepath.Join(t.TempDir(), "a card.img"), make([]byte, sectorBytes)
-	mbr[mbrFirstStart+1] = 0x20
-	copy(mbr[sectorBytes-2:], mbrSignature)
-	await.NoError(t, os.WriteFile(path, mbr, 0o600))
-	await.NoError(t, os.Truncate(path, 44<<20))
-	if out, err := exec.Command("mformat", "-i", path+"@@4M", "-F", "-T", "81920", "::").CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	return path
+func open(t *testing.T, dir string) *Drive {
+	t.Helper()
+	d, err := Open(dir)
+	await.NoError(t, err)
+	return d
 }
 
 // site returns a Content in which each file contains its own name.
@@ -55,82 +41,71 @@ func site(t *testing.T, names ...string) Content {
 
 // A second Write leaves nothing behind from the first. Neither touches the files of Raspberry Pi Imager.
 func TestWrite(t *testing.T) {
-	eachDrive(t, map[string]string{"meta-data": "m", "user-data": "u", "cmdline.txt": "rootwait resize\n"}, func(t *testing.T, target string, d drive) {
-		for _, c := range []Content{site(t, "cistern.toml", "old.key"), site(t, "cistern.toml", "tls/Hall 1.pem", "USERS")} {
-			if hasBooted, err := Write(target, c); err != nil || hasBooted {
-				t.Fatalf("got %t, %v, want an SD card that has never booted", hasBooted, err)
-			}
+	d := open(t, flashed(t, nil))
+	await.NoError(t, d.Write(site(t, "cistern.toml", "old.key")))
+	await.NoError(t, d.Write(site(t, "cistern.toml", "tls/Hall 1.pem", "USERS")))
+	for name, want := range map[string]string{
+		"meta-data": "m", "user-data": "u", triggerFile: trigger, setupFile: string(setup),
+		"cistern/site/tls/Hall 1.pem": "tls/Hall 1.pem", "cistern/site/USERS": "USERS", "cistern/site/old.key": "", "cistern/downgrade": "", firstFile: "",
+	} {
+		if got, err := os.ReadFile(d.path(name)); string(got) != want || (err != nil) != (want == "") {
+			t.Errorf("%s: got %.40q, %v, want %.40q", name, got, err, want)
 		}
-		for name, want := range map[string]string{
-			"meta-data": "m", "user-data": "u", triggerFile: trigger, setupFile: string(setup),
-			"cistern/site/tls/Hall 1.pem": "tls/Hall 1.pem", "cistern/site/USERS": "USERS", "cistern/site/old.key": "", "cistern/downgrade": "",
-		} {
-			if got, err := d.read(name); string(got) != want || (err != nil) != (want == "") {
-				t.Errorf("%s: got %.40q, %v, want %.40q", name, got, err, want)
-			}
-		}
-	})
+	}
 }
 
-func TestWriteRejects(t *testing.T) {
-	for name, test := range map[string]struct {
-		drive map[string]string
-		files []string
-		want  string
-	}{
-		"legacy system":   {map[string]string{"cmdline.txt": ""}, nil, "Raspberry Pi OS Lite (Trixie)"},
-		"own vendor-data": {map[string]string{"meta-data": "", triggerFile: "#cloud-config"}, nil, "a vendor-data file already exists"},
-		"case":            {map[string]string{"meta-data": ""}, []string{"a.key", "A.key"}, "ignores case"},
-		"colon":           {map[string]string{"meta-data": ""}, []string{"a:b"}, "not a valid file name"},
-		"trailing dot":    {map[string]string{"meta-data": ""}, []string{"tls./a"}, "not a valid file name"},
-		"not ASCII":       {map[string]string{"meta-data": ""}, []string{"schlüssel"}, "not a valid file name"},
+func TestWriteRejectsNames(t *testing.T) {
+	for want, names := range map[string][]string{
+		"ignores case":               {"a.key", "A.key"},
+		`"a:b" is not a valid`:       {"a:b"},
+		`"tls./a" is not a valid`:    {"tls./a"},
+		`"schlüssel" is not a valid`: {"schlüssel"},
 	} {
-		t.Run(name, func(t *testing.T) {
-			eachDrive(t, test.drive, func(t *testing.T, target string, d drive) {
-				_, err := Write(target, site(t, append(test.files, "site.key")...))
-				if err == nil || !strings.Contains(err.Error(), test.want) {
-					t.Errorf("got %v, want %q", err, test.want)
-				}
-				if _, err := d.read("cistern/site/site.key"); err == nil {
-					t.Error("the key was written")
-				}
-			})
-		})
+		d := open(t, flashed(t, nil))
+		if err := d.Write(site(t, append(names, "site.key")...)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: got %v, want %q", names, err, want)
+		}
+		if d.has(installDir) {
+			t.Errorf("%q: files were written", names)
+		}
+	}
+}
+
+// The kernels are those that pi-gen installs in its branches master and arm64.
+func TestArchitectures(t *testing.T) {
+	for want, kernels := range map[string]map[string]string{
+		"armhf":       {"kernel.img": "", "kernel7.img": "", "kernel8.img": ""},
+		"arm64":       {"kernel8.img": "", "kernel_2712.img": ""},
+		"arm64 armhf": {"vmlinuz": ""},
+	} {
+		if got := strings.Join(open(t, flashed(t, kernels)).Architectures, " "); got != want {
+			t.Errorf("%v: got %s, want %s", kernels, got, want)
+		}
 	}
 }
 
 func TestBootedCard(t *testing.T) {
-	eachDrive(t, map[string]string{"meta-data": "", "cmdline.txt": "rootwait\n"}, func(t *testing.T, target string, _ drive) {
-		for _, want := range []bool{true, false} { // the second Write finds the trigger
-			if hasBooted, err := Write(target, Content{}); err != nil || hasBooted != want {
-				t.Errorf("got %t, %v, want %t", hasBooted, err, want)
-			}
-		}
-	})
-}
-
-// fullDrive has space for only a limited number of files.
-type fullDrive struct {
-	drive
-	space int
-}
-
-func (d *fullDrive) write(name string, content []byte) error {
-	if d.space--; d.space < 0 {
-		return errors.New("the drive is full")
+	if open(t, flashed(t, nil)).MayIgnoreTrigger {
+		t.Error("a new SD card counts as booted")
 	}
-	return d.drive.write(name, content)
+	dir := flashed(t, map[string]string{"cmdline.txt": "rootwait\n"})
+	for _, want := range []bool{true, false} { // the second time it has the trigger
+		d := open(t, dir)
+		if d.MayIgnoreTrigger != want {
+			t.Errorf("got MayIgnoreTrigger = %t, want %t", d.MayIgnoreTrigger, want)
+		}
+		await.NoError(t, d.Write(Content{}))
+	}
 }
 
-// An SD card that is missing a file has no setup script, not even the one from an earlier Write.
+// An SD card that is missing a file has no setup script and no keys, not even those from an earlier Write.
 func TestIncompleteCardInstallsNothing(t *testing.T) {
-	files := map[string][]byte{triggerFile: nil, "cistern/cistern_arm64.deb": nil, "cistern/site/users": nil}
-	for space := range len(files) + 1 {
-		d := mounted(t.TempDir())
-		await.NoError(t, write(d, files))
-		err := write(&fullDrive{d, space}, files)
-		if _, missing := d.read(setupFile); err == nil || missing == nil {
-			t.Errorf("space for %d files: got %v, and a setup script: %t", space, err, missing == nil)
-		}
+	d := open(t, flashed(t, nil))
+	await.NoError(t, d.Write(site(t, "site.key")))
+	if err := d.Write(site(t, "site.key", "tls", "tls/file-in-a-file")); err == nil {
+		t.Fatal("got no error for a file that can't be written")
+	}
+	if d.has(installDir) {
+		t.Errorf("the SD card still has the directory %s", installDir)
 	}
 }

@@ -36,8 +36,8 @@ bootstrap_expect = %d
 # join = ["10.0.0.11:7610", "10.0.0.12:7610"]
 
 # Devices on other hosts need a listener, and a user: cistern user add NAME
-%[5]s[[mqtt.listener]]
-%[5]saddress = "0.0.0.0:1883"
+# [[mqtt.listener]]
+# address = "0.0.0.0:1883"
 
 # The upstream. Without one, gateways only store records.
 # [uplink.kafka]
@@ -55,14 +55,9 @@ type Spec struct {
 	Gateways int
 }
 
-// Text returns the local config for all gateways of the site. Unless listening is set, the network listener
-// is commented out.
-func (s *Spec) Text(listening bool) string {
-	comment := "# "
-	if listening {
-		comment = ""
-	}
-	return fmt.Sprintf(configTemplate, cmp.Or(s.Name, config.Default().Gateway.Site), filepath.Base(s.KeyFile), s.Operator, s.Gateways, comment)
+// Text returns the local config for all gateways of the site.
+func (s *Spec) Text() string {
+	return fmt.Sprintf(configTemplate, cmp.Or(s.Name, config.Default().Gateway.Site), filepath.Base(s.KeyFile), s.Operator, s.Gateways)
 }
 
 // checkNoSite returns an error if the gateway cannot start a new site.

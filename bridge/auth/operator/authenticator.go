@@ -20,7 +20,7 @@ var ErrNoKey = errors.New("only an operator may do this, and the site key is not
 // KeyHint is a hint that tells the user where to find the right operator key. Generating a new key would
 // not help, because the gateways would not know it.
 const KeyHint = "pass an operator key with --operator-key. The first one is ~/.config/cistern/operator.key " +
-	"of the user who ran `cistern operator`, `cistern site init` or `cistern card new`, on their workstation"
+	"of the user who ran `cistern operator` or `cistern site init`, or made the first SD card, on their workstation"
 
 // Authenticator decides who may operate this gateway through its site port.
 //

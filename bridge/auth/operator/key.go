@@ -1,14 +1,19 @@
 package operator
 
 import (
+	"cmp"
 	"crypto/ed25519"
 	"crypto/rand"
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
 	"strings"
 	"unicode"
 
+	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/keyfile"
 )
 
@@ -56,6 +61,35 @@ func Load(path string) (*Key, error) {
 		return nil, fmt.Errorf("operator's key: %s: %w", path, err)
 	}
 	return &Key{ed25519.NewKeyFromSeed(seed), name}, checkName(name)
+}
+
+// DefaultPath returns the path of this user's key file, and whether the environment variable
+// CISTERN_OPERATOR_KEY names it.
+func DefaultPath() (path string, named bool) {
+	if path := os.Getenv("CISTERN_OPERATOR_KEY"); path != "" {
+		return path, true
+	}
+	dir, err := os.UserConfigDir()
+	if err != nil {
+		return "operator.key", false // a service or container without a home directory
+	}
+	return filepath.Join(dir, "cistern", "operator.key"), false
+}
+
+// LoadOrCreate is like [Load], but if the file does not exist, it saves a new key there, named after this user and host.
+func LoadOrCreate(path string) (*Key, error) {
+	k, err := Load(path)
+	if !errors.Is(err, fs.ErrNotExist) {
+		return k, err
+	}
+	host, _ := os.Hostname()
+	if k, err = Generate(cmp.Or(os.Getenv("USER"), "operator") + "@" + host); err != nil {
+		return nil, err
+	}
+	if err := atomicfile.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return nil, err
+	}
+	return k, k.Save(path)
 }
 
 // Save atomically writes the key to a new file with mode 0600. It returns [fs.ErrExist] if the file already

@@ -1,0 +1,224 @@
+package main
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+
+	"cistern/agent/check"
+	"cistern/agent/config"
+	gatewaysite "cistern/agent/site"
+	"cistern/firmware/card"
+	"cistern/gossip/base/human"
+)
+
+// command prepares one card. Tests replace its two slow steps.
+type command struct {
+	out   io.Writer
+	build func(dir string, architectures []string) (packages map[string]string, err error)
+	reach func(broker string) error
+
+	options
+	drive      *card.Drive
+	imager     imagerSettings
+	site       *siteDir
+	startsSite bool
+}
+
+// run checks everything that it can before it changes the card.
+func (c *command) run(args []string) (err error) {
+	if c.options, err = parseOptions(args, c.out); err != nil {
+		return err
+	}
+	if c.drive, err = card.Open(c.options.drive); err != nil {
+		return fmt.Errorf("%s: %w", c.options.drive, err)
+	}
+	c.imager = readImagerSettings(c.options.drive)
+	if err := errors.Join(checkBrokers(c.brokers), checkName(c.name)); err != nil {
+		return err
+	}
+	if err := c.openSite(); err != nil {
+		return err
+	}
+	if err := c.chooseName(); err != nil {
+		return err
+	}
+	if err := c.updateBrokers(); err != nil {
+		return err
+	}
+	conf, err := c.checkConfig()
+	if err != nil {
+		return err
+	}
+	scratch, err := os.MkdirTemp("", "cistern-card-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(scratch)
+	c.printf("Building the package for %s. The first time, this takes a few minutes.\n", strings.Join(c.drive.Architectures, " and "))
+	packages, err := c.build(scratch, c.drive.Architectures)
+	if err != nil {
+		return err
+	}
+	if err := c.writeCard(packages); err != nil {
+		return err
+	}
+	c.printSummary(&conf)
+	return nil
+}
+
+func (c *command) printf(format string, args ...any) { fmt.Fprintf(c.out, format, args...) }
+
+// openSite opens the site's directory, or creates it. It rejects the card of another site's gateway, which would
+// lose contact with that site.
+func (c *command) openSite() (err error) {
+	dir := c.options.site
+	errOtherSite := fmt.Errorf("this card is the gateway %s of another site than %s: pass that site's directory with --site, or flash the card again",
+		c.drive.Identity.Gateway, dir)
+	if !isSiteDir(dir) {
+		if c.drive.IsInstalled {
+			return errOtherSite
+		}
+		if err := c.createSite(); err != nil {
+			return err
+		}
+	}
+	if c.site, err = openSiteDir(dir); err != nil {
+		return err
+	}
+	if c.drive.IsInstalled && !c.isKnownCard() {
+		return errOtherSite
+	}
+	return nil
+}
+
+// isKnownCard reports whether the card was prepared for this site before.
+func (c *command) isKnownCard() bool {
+	return slices.Contains(c.site.fingerprints, c.drive.Identity.Site)
+}
+
+func (c *command) createSite() error {
+	dir := c.options.site
+	if c.brokers == nil {
+		return fmt.Errorf("%s has no site yet: add Kafka's address, such as kafka.example.com:9092, or pass your site's directory with --site", dir)
+	}
+	operatorKey, err := createSiteDir(dir, c.brokers)
+	if err != nil {
+		return err
+	}
+	c.printf("Created a new site. You need its directory for every later card, and your operator key\nto manage it. Keep a copy of both in a safe place:\n")
+	c.printf("    %s\n    %s\n", dir, operatorKey)
+	return nil
+}
+
+// chooseName sets the gateway's name. A card keeps the name that it has. Only --name reuses the name of another
+// card: Imager remembers its settings, so all cards of a site often come with the same host name.
+func (c *command) chooseName() error {
+	c.name = strings.ToLower(c.name)
+	own := c.drive.Identity.Gateway
+	wanted := c.imager.hostname()
+	switch {
+	case c.drive.IsInstalled && cmp.Or(c.name, own) != own:
+		return fmt.Errorf("this card is the gateway %s, and can't be renamed: omit --name, or flash the card again", own)
+	case c.name != "":
+	case c.isKnownCard():
+		c.name = own
+		return checkName(own)
+	case wanted == "":
+		c.name = c.site.unusedName()
+	case slices.Contains(c.site.gateways, wanted):
+		c.name = c.site.unusedName()
+		c.printf("The site already has a gateway %s, so this card gets the host name %s.\n", wanted, c.name)
+		c.printf("If it replaces that gateway, repeat this command with --name %s.\n", wanted)
+	default:
+		c.name = wanted
+	}
+	return nil
+}
+
+// otherGateways returns the names of the site's other cards.
+func (c *command) otherGateways() []string {
+	return slices.DeleteFunc(slices.Clone(c.site.gateways), func(name string) bool { return name == c.name })
+}
+
+// updateBrokers corrects Kafka's address while the site has no other card. After that, a different address is
+// more likely to mean a different site.
+func (c *command) updateBrokers() error {
+	if c.brokers == nil {
+		return nil
+	}
+	conf, _, err := c.site.load(c.name)
+	if err != nil {
+		return err
+	}
+	current := conf.Uplink.Kafka.Brokers
+	if slices.Equal(current, c.brokers) {
+		return nil
+	}
+	if others := c.otherGateways(); len(others) > 0 {
+		return fmt.Errorf("the site of %s has the Kafka address %q. To add this card to it, omit the address; for another site, pass another --site; "+
+			"to change the address, edit %s", human.Names(others), strings.Join(current, ","), c.site.path(config.MainFile))
+	}
+	c.printf("Changed Kafka's address to %s.\n", strings.Join(c.brokers, ","))
+	return c.site.setBrokers(c.brokers)
+}
+
+// checkConfig checks the gateway's config, and prints its warnings.
+func (c *command) checkConfig() (config.Config, error) {
+	conf, _, err := c.site.load(c.name)
+	if err != nil {
+		return conf, err
+	}
+	if cmp.Or(conf.Machine.Hostname, c.name) != c.name {
+		return conf, fmt.Errorf("%s: hostname must stay %q; name a new gateway with --name", c.site.overlay(c.name), c.name)
+	}
+	warnings, err := check.Config(conf)
+	if err != nil {
+		return conf, fmt.Errorf("%s: %w", c.site.dir, err)
+	}
+	for _, broker := range conf.Uplink.Kafka.Brokers {
+		if err := c.reach(broker); err != nil {
+			warnings = append(warnings, fmt.Sprintf("this computer can't reach Kafka at %s, so check that address (%v)", broker, err))
+		}
+	}
+	for _, w := range warnings {
+		c.printf("Warning: %s\n", w)
+	}
+	return conf, nil
+}
+
+// writeCard records the card in the site's directory first, so that an interruption can't lead to two cards with
+// one name, or to two that start a site. If the card can't be written, it removes that record again.
+func (c *command) writeCard(packages map[string]string) (err error) {
+	wasFirst, undo, err := c.site.register(c.name)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if err != nil {
+			undo()
+		}
+	}()
+	key := c.site.fingerprints[0]
+	content := card.Content{Identity: card.Identity{Site: key, Gateway: c.name}, Packages: packages, Downgrade: c.downgrade}
+	if _, content.Site, err = c.site.load(c.name); err != nil {
+		return err
+	}
+	profiles, _ := fs.Glob(os.DirFS(c.site.dir), "[^.]*.nmconnection") // the pattern is valid
+	for _, name := range profiles {
+		content.Site[name] = c.site.path(name)
+	}
+	c.startsSite = c.first || wasFirst || (c.drive.IsFirst && c.isKnownCard())
+	if c.startsSite {
+		if content.First, err = json.Marshal(gatewaysite.AddressBook{Key: key, Expect: new(1)}); err != nil {
+			return err
+		}
+	}
+	return c.drive.Write(content)
+}
