@@ -3,29 +3,35 @@
 package deb
 
 import (
-	"bytes"
 	"fmt"
-	"os"
-	"path/filepath"
+	"regexp"
+	"strings"
 	"testing"
-
-	"cistern/cross/internal/vm"
 )
+
+// staticAddress returns an overlay that gives gateway-1 a static address, and a button.
+func staticAddress(ip string) map[string]string {
+	return map[string]string{"gateways/gateway-1.toml": fmt.Sprintf(
+		"board.button = { chip = 'none', line = 1 }\n[machine]\nhostname = 'gateway-1'\naddress = '%s/24'\nntp = ['%s']\n", ip, workstationAddress)}
+}
 
 // A provisioned SD card installs the gateway without a network. Later cards change its config and its
 // version, and an invalid one changes nothing.
 func TestCard(t *testing.T) {
 	deb := debFile(t, older, "amd64")
-	d := newWorkstation(t, 1, deb)
+	d := newWorkstation(t)
 	c := newContainer(d, 1)
+	c.card(deb, "--name=gateway-1")
+	putFiles(t, d.site, staticAddress(c.ip))
 	putFiles(t, d.site, map[string]string{"wifi.nmconnection": "[connection]\nid=plant\ntype=wifi\n[wifi]\nssid=plant\n"})
-	c.card()
+	checkContains(t, "card", c.card(deb), []string{"mosquitto_pub -h " + c.ip})
 	c.boot(false)
 	if log := c.awaitSetup(); log != "" {
 		t.Fatal(log)
 	}
 	c.checkOutput("systemctl is-enabled cistern; hostname; getent hosts gateway-1; ls /run/imager-was-here; nmcli -g NAME connection; cat /etc/systemd/timesyncd.conf.d/*",
 		"enabled\ngateway-1\n127.0.1.1", "plant\n", "NTP="+workstationAddress)
+	c.checkOutput("systemctl cat cistern", "SupplementaryGroups=gpio")
 	c.checkOutput("systemd-analyze cat-config systemd/system.conf", "\nRuntimeWatchdogSec=15\n")
 	c.checkOutput("cd /etc/cistern; stat -c '%U:%G %a %n' site.key users gateway.toml; test ! -e wifi.nmconnection",
 		"root:cistern 640 site.key\nroot:cistern 640 users\n")
@@ -36,8 +42,8 @@ func TestCard(t *testing.T) {
 	c.checkOutput("cistern status; getent hosts gateway-1; ls /var/lib/cistern", "gateway-1", "cistern.sock")
 
 	t.Log("a newer version, and a file with an error that was edited on the card")
-	d.run("rm plant-7/*.deb; cp " + variant(t, deb, "1.1.0", unchanged) + " plant-7/")
-	c.card()
+	next := variant(t, deb, "1.1.0", unchanged)
+	c.card(next)
 	putFiles(t, c.drive(), map[string]string{"cistern/site/gateway.toml": "[machine]\r\naddress = '10.7.0.99'\r\n"})
 	c.boot(true)
 	checkContains(t, "the log", c.awaitSetup(), []string{"gateway.toml:2:1: machine.address", "FAILED"})
@@ -46,16 +52,15 @@ func TestCard(t *testing.T) {
 
 	t.Log("another address, without cloud-init")
 	c.run("touch /etc/cloud/cloud-init.disabled")
-	d.run("sed s/0.11/0.21/ plant-7/10.7.0.11.toml >plant-7/10.7.0.21.toml")
 	c.ip = "10.7.0.21"
-	c.card()
+	putFiles(t, d.site, staticAddress(c.ip))
+	c.card(next)
 	c.boot(true)
 	c.awaitReady()
 	c.publish(2)
 
-	d.run("rm plant-7/*.deb; cp " + deb + " plant-7/")
-	for _, step := range []struct{ flag, want string }{{"", "1.1.0"}, {"--downgrade=1.0.0", "1.0.0"}} {
-		c.card(step.flag)
+	for _, step := range []struct{ flag, want string }{{"", "1.1.0"}, {"--downgrade", "1.0.0"}} {
+		c.card(deb, step.flag)
 		c.boot(true)
 		c.awaitReady()
 		c.checkOutput("dpkg -s cistern", "Version: "+step.want)
@@ -63,83 +68,110 @@ func TestCard(t *testing.T) {
 	c.checkRecords(3)
 }
 
-// The first boot is killed at four points in the setup script. The card has no host name and no Imager
-// customization.
+// The first boot is killed at five points in the setup script. The card has no Imager customization.
 func TestInterruptedSetup(t *testing.T) {
-	d := newWorkstation(t, 1, debFile(t, older, "amd64"))
+	d := newWorkstation(t)
+	d.serveDHCP()
 	c := newContainer(d, 1)
 	putFiles(t, c.drive(), map[string]string{"user-data": "#cloud-config\n"})
-	d.run("sed -i /^hostname/d plant-7/10.7.0.11.toml")
-	c.card()
-	for _, file := range []string{"usr/bin/cistern.dpkg-new", "usr/bin/cistern", "etc/cistern/site.key", "boot/firmware/cistern/installed"} {
+	c.card(debFile(t, older, "amd64"))
+	for _, file := range []string{"usr/bin/cistern.dpkg-new", "usr/bin/cistern", "etc/cistern/site.key", "var/lib/cistern/site.json", "boot/firmware/cistern/installed"} {
 		c.boot(true)
 		c.run(fmt.Sprintf("until [ -e /%s ] || [ ! -e /boot/firmware/cistern ]; do :; done; systemctl kill -s STOP cistern-card || true", file))
 	}
 	c.boot(true)
 	c.awaitReady()
-	c.checkOutput("dpkg --audit; dpkg -s cistern; cistern status", "Status: install ok installed", "cistern-")
+	c.checkOutput("dpkg --audit; dpkg -s cistern; cistern status", "Status: install ok installed", "gateway-1")
 }
 
-// The layout of Raspberry Pi OS, in MiB.
-const bootStart, rootStart, cardEnd = 8, 136, 1536
-
-// raspiosImage returns an arm64 SD card image.
-func raspiosImage(t *testing.T) string {
-	root, boot, path := raspiosRoot(t, "arm64"), t.TempDir(), filepath.Join(t.TempDir(), "raspios.img")
-	putFiles(t, boot, imagerFiles)
-	putFiles(t, root, map[string]string{
-		"etc/fstab": "/dev/vda1 /boot/firmware vfat defaults 0 2\n/dev/vda2 / ext4 defaults,noatime 0 1\n",
-		// A machine without a network has no shell. This unit reports on the console.
-		"etc/systemd/system/report.service": `[Unit]
-ConditionKernelCommandLine=report
-[Service]
-ExecStart=sh -c 'until [ ! -e /boot/firmware/cistern ] && systemctl -q is-active cistern; do sleep 5; done; sync; echo "installed, with" $(ls /sys/class/net | grep -c ^e) cables >/dev/console'
-`})
-	enable(t, root, "report.service", "basic.target")
-	tool(t, "sh", "-ec", fmt.Sprintf(`truncate -s %[4]dM %[1]s; printf 'start=%[2]dMiB, size=%[5]dMiB, type=c\nstart=%[3]dMiB\n' | sfdisk -q %[1]s
-mkfs.vfat -F 32 -s 1 -n BOOTFS --offset $((%[2]d * 2048)) %[1]s $((%[5]d * 1024)); mcopy -i %[1]s@@%[2]dM %[6]s/* ::
-mke2fs -q -t ext4 -E offset=$((%[3]d << 20)) -d %[7]s %[1]s $((%[4]d - %[3]d))M`, path, bootStart, rootStart, cardEnd, rootStart-bootStart, boot, root))
-	return path
+// serveDHCP gives the containers their addresses, but no router and no name server.
+func (w *workstation) serveDHCP() {
+	c := w.command("dnsmasq", "--no-daemon", "--conf-file=/dev/null", "--port=0", "--no-ping", "--dhcp-leasefile=leases",
+		"--dhcp-range=10.7.0.100,10.7.0.199", "--dhcp-option=option:router")
+	must(w.t, c.Start())
+	w.t.Cleanup(func() { _ = c.Wait() }) // the end of the test's context kills it
 }
 
-// An image boots on arm64 with the Raspberry Pi kernel, first without a network and then with one.
-func TestImageOnARM64(t *testing.T) {
-	t.Parallel()
-	deb, image := debFile(t, older, "arm64"), raspiosImage(t)
-	d := newWorkstation(t, 1, deb)
-	putFiles(t, d.site, map[string]string{"gateway-1.toml": "board.button = { chip = 'none', line = 1 }\n[machine]\nhostname = 'gateway-1'\naddress = '10.0.2.15/24'\n"})
-	// Without a cable, a gateway starts only if its address for other gateways is on loopback.
-	d.run(`sed -i '/^bootstrap_expect/a gossip = "127.0.0.1:7610"\nlisten = "0.0.0.0:7611"' plant-7/cistern.toml`)
-	d.run("cistern card plant-7 --overlay plant-7/gateway-1.toml " + image)
-	key, err := os.ReadFile(filepath.Join(d.site, "site.key"))
-	must(t, err)
-	hasKey := func() bool {
-		partition := tool(t, "sh", "-c", fmt.Sprintf("dd if=%s of=%[1]s.boot bs=1M skip=%d count=%d status=none; fsck.vfat -n %[1]s.boot >&2; cat %[1]s.boot", image, bootStart, rootStart-bootStart))
-		return bytes.Contains([]byte(partition), key)
+// printed returns the command that starts with prefix in the output of ./cross/card.
+func printed(t *testing.T, out, prefix string) string {
+	t.Helper()
+	match := regexp.MustCompile(`(?m)^    (` + regexp.QuoteMeta(prefix) + `.*)`).FindStringSubmatch(out)
+	if match == nil {
+		t.Fatalf("no command starts with %q:\n%s", prefix, out)
 	}
-	if !hasKey() {
-		t.Fatal("the site's key is not on the card")
-	}
+	return match[1]
+}
 
-	b := newBoard(t, image, "root=/dev/vda2 systemd.default_device_timeout_sec=600 systemd.default_timeout_start_sec=600")
-	b.powerOn(nil, "report")
-	line, err := b.vm.Await(within(t, maxBoot), "installed, with")
-	must(t, err)
-	checkContains(t, "the first boot", line, []string{" 0 cables"})
-	b.cutPower(1)
-	must(t, b.card.WriteBack())
-	if hasKey() {
-		t.Error("the site's key can still be read from the FAT partition")
-	}
+// until returns a script that repeats a command until it succeeds.
+func until(command string) string { return "until " + command + "; do " + backoff + "; done" }
 
-	b.boot()
-	b.checkOutput(awaitReady+"; hostname; nmcli -g NAME connection show --active", "gateway-1\n", "cistern\n")
-	b.publish("secret", 0, 20)
-	b.checkRecords(20)
-
-	t.Log("the power-off request for a held button")
-	_, _ = b.try(`. <(tr '\0' '\n' </proc/$(` + mainPID + `)/environ | grep ^CISTERN_); touch $CISTERN_POWEROFF`) // the shell may exit first
-	if end, err := b.vm.AwaitStop(within(t, maxStep)); err != nil || end != vm.PowerOff {
-		t.Errorf("the machine stopped: got %s, %v, want %s", end, err, vm.PowerOff)
+// Cards with default settings, all with the same host name from Imager, form one site. A laptop finds them by
+// mDNS, and runs the printed commands.
+func TestCardsFormOneSite(t *testing.T) {
+	deb := debFile(t, older, "amd64")
+	d := newWorkstation(t)
+	d.serveDHCP()
+	laptop := newContainer(d, 0)
+	laptop.boot(true)
+	key := laptop.run(`ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519; echo StrictHostKeyChecking no >/root/.ssh/config; cat /root/.ssh/id_ed25519.pub`)
+	cards := 0
+	newCard := func(flags ...string) (*container, string) {
+		cards++
+		c := newContainer(d, cards)
+		putFiles(t, c.drive(), map[string]string{"user-data": fmt.Sprintf("#cloud-config\nhostname: pi\nusers: [{name: anna, ssh_authorized_keys: [%q]}]\n", strings.TrimSpace(key))})
+		return c, c.card(deb, flags...)
 	}
+	const siteID = `cistern status --json | sed -n '/^  "site": {/,$ s/^    "id": //p' | head -1`
+	const waitsForSite = "cistern status 2>&1 | tr -s '\n ' ' ' | grep -q 'only joins a site'"
+
+	t.Log("the second card boots before the first")
+	first, firstOut := newCard()
+	second, secondOut := newCard()
+	second.boot(true)
+	second.run(until(waitsForSite))
+	second.kill()
+
+	t.Log("one card works by itself")
+	first.boot(true)
+	first.awaitReady()
+	site := first.checkOutput(siteID, `"`)
+	laptop.run(until("getent hosts pi.local"))
+	laptop.run(printed(t, firstOut, "mosquitto_pub"))
+	const login = " -u device:"
+	password := d.run("tr -d '\\n' <plant-7/device.password")
+	laptop.run("systemd-run " + printed(t, firstOut, "ssh"))
+	laptop.checkOutput(until("curl -sf"+login+password+" 'http://localhost:7612/api/v1/topics/messages?topic=plant/temp'"), "21.5")
+	laptop.runFailing("curl -s http://pi.local:7612")
+
+	t.Log("two more cards join it, the last with the web UI on the network")
+	d.run("sed -i 's/^# http = /http = /' plant-7/cistern.toml")
+	third, thirdOut := newCard()
+	second.boot(true)
+	third.boot(true)
+	for c, out := range map[*container]string{second: secondOut, third: thirdOut} {
+		c.awaitReady()
+		c.checkOutput(until("cistern partitions | grep '^mqtt/0 .* 3 of 3'")+"; "+siteID, site)
+		laptop.run(printed(t, out, "mosquitto_pub"))
+	}
+	webUI := printed(t, thirdOut, "https://")
+	laptop.checkOutput("curl -sk"+login+password+" "+webUI, "<title>Cistern</title>")
+	laptop.checkOutput("curl -sk -w '%{http_code}' "+webUI+"/metrics", "401")
+
+	t.Log("the first gateway loses its data while the others are off")
+	second.kill()
+	third.kill()
+	first.run("systemctl stop cistern; rm -r /var/lib/cistern; systemctl --no-block start cistern; " + until(waitsForSite))
+	first.kill()
+
+	t.Log("its replacement boots before the others")
+	replacement, replacementOut := newCard("--name=pi")
+	replacement.boot(true)
+	replacement.run(until(waitsForSite))
+	second.boot(true)
+	third.boot(true)
+	replacement.awaitReady()
+	replacement.checkOutput(until("cistern partitions | grep '^mqtt/0 .* 3 of 3'")+"; "+siteID, site)
+	laptop.run("systemctl restart avahi-daemon; " + until("getent hosts pi.local")) // it remembers the previous address
+	laptop.run(printed(t, replacementOut, "mosquitto_pub"))
+	replacement.checkOutput("cistern tail plant/temp --from beginning --follow=false | wc -l", "4\n")
 }

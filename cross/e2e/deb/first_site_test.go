@@ -77,9 +77,9 @@ func TestFirstSiteGuide(t *testing.T) {
 // startFirstSite starts Kafka, and pi-1 with its Mosquitto.
 func startFirstSite(t *testing.T) *firstSite {
 	s := &firstSite{t: t, deb: debFile(t, newer, "amd64"), pis: map[string]*container{}}
-	s.workstation = newWorkstation(t, 3, s.deb)
+	s.workstation = newWorkstation(t)
 	const certificate = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes "
-	s.workstation.run(`rm -r plant-7 cistern; ` + certificate + `-keyout kafka.key -out kafka.pem -subj /CN=kafka -addext subjectAltName=DNS:kafka.example.com,IP:` + workstationAddress)
+	s.workstation.run(certificate + `-keyout kafka.key -out kafka.pem -subj /CN=kafka -addext subjectAltName=DNS:kafka.example.com,IP:` + workstationAddress)
 	dir := filepath.Dir(s.workstation.site)
 	s.startKafka(dir)
 	first := s.pi("pi-1")

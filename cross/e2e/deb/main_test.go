@@ -25,6 +25,7 @@ var (
 	programs rig.Binaries // built for this host
 	boots    atomic.Int64 // of containers
 
+	clone   string // the root of the repository
 	debsDir string
 	debsMu  sync.Mutex // held while a package is being built
 )
@@ -32,6 +33,9 @@ var (
 func TestMain(m *testing.M) {
 	rigtest.Main(m, func(ctx context.Context, dir string) (err error) {
 		debsDir = dir
+		if clone, err = filepath.Abs("../../.."); err != nil {
+			return err
+		}
 		programs, err = rig.BuildBinaries(ctx, dir)
 		return err
 	}, nil)
@@ -44,7 +48,7 @@ func debFile(t *testing.T, version, arch string) string {
 	defer debsMu.Unlock()
 	path := filepath.Join(debsDir, fmt.Sprintf("cistern_%s_%s.deb", version, arch))
 	if _, err := os.Stat(path); err != nil {
-		tool(t, "make", "-C", "../../..", "deb", "VERSION="+version, "ARCH="+arch, "OUT="+debsDir)
+		tool(t, "make", "-C", clone, "deb", "VERSION="+version, "ARCH="+arch, "OUT="+debsDir)
 	}
 	return path
 }

@@ -72,7 +72,7 @@ func TestReplaceMosquitto(t *testing.T) {
 	putFiles(t, root, plantFiles)
 	deb := debFile(t, newer, "amd64")
 	tool(t, "cp", deb, filepath.Join(root, "root/cistern.deb"))
-	p := plant{&container{guest: guest{t: t, shell: filepath.Join(root, shellPath)}, workstation: newWorkstation(t, 1, deb), root: root, ip: "10.7.0.11"}}
+	p := plant{&container{guest: guest{t: t, shell: filepath.Join(root, shellPath)}, workstation: newWorkstation(t), root: root, ip: "10.7.0.11"}}
 	t.Cleanup(p.kill)
 	p.boot(false)
 	p.run(awaitBoot + `; cd /etc/mosquitto; touch passwd; mosquitto_passwd -b passwd panel secret; mosquitto_passwd -b passwd press secret

@@ -133,10 +133,10 @@ type managedSite struct {
 // startManagedSite starts gateways with the older version. A single one is standalone. The workstation has the
 // playbook and the newer package.
 func startManagedSite(t *testing.T, gateways int) *managedSite {
-	s := &managedSite{workstation: newWorkstation(t, gateways, debFile(t, older, "amd64")), ledger: rig.NewLedger()}
+	s := &managedSite{workstation: newWorkstation(t), ledger: rig.NewLedger()}
 	tool(t, "cp", "../../../docs/example/upgrade.yaml", filepath.Dir(s.site))
 	s.putPackage(newer, debFile(t, newer, "amd64"))
-	s.run("ssh-keygen -q -t ed25519 -N '' -f ssh-key; cistern site init --key-file plant-7/other.key")
+	s.run("ssh-keygen -q -t ed25519 -N '' -f ssh-key; mkdir plant-7; cistern site init --key-file plant-7/site.key; cistern site init --key-file plant-7/other.key")
 
 	var listener net.Listener
 	must(t, s.inNetwork(func() (err error) {

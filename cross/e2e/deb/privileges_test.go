@@ -18,7 +18,7 @@ func TestServiceCannotEscalateToRoot(t *testing.T) {
 	tool(t, "systemctl", "--root", root, "disable", "mosquitto")
 	deb := debFile(t, newer, "amd64")
 	tool(t, "cp", deb, filepath.Join(root, "root/cistern.deb"))
-	p := plant{&container{guest: guest{t: t, shell: filepath.Join(root, shellPath)}, workstation: newWorkstation(t, 1, deb), root: root, ip: "10.7.0.11"}}
+	p := plant{&container{guest: guest{t: t, shell: filepath.Join(root, shellPath)}, workstation: newWorkstation(t), root: root, ip: "10.7.0.11"}}
 	t.Cleanup(p.kill)
 	p.boot(false)
 	p.run(awaitBoot + ";" + dpkgInstall + "cistern.deb; echo TOP-SECRET >/etc/victim; chmod 600 /etc/victim")

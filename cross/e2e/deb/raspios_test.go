@@ -15,7 +15,14 @@ import (
 )
 
 // raspiosPackages are the packages of Raspberry Pi OS Lite that matter for its first boot.
-const raspiosPackages = "systemd-sysv,udev,dbus,cloud-init,network-manager,systemd-timesyncd,dosfstools,e2fsprogs,procps"
+const raspiosPackages = "systemd-sysv,udev,dbus,cloud-init,network-manager,avahi-daemon,systemd-timesyncd,dosfstools,e2fsprogs,procps"
+
+// clientPackages let a container also play the operator's laptop, and be reached with SSH.
+const clientPackages = ",openssh-server,libnss-mdns,mosquitto-clients,curl"
+
+// emulatedCPUs run the packages' scripts of a foreign system. The emulator's default for arm64 has pointer
+// authentication, which Debian 13 uses, and which is very slow to emulate.
+var emulatedCPUs = map[string]string{"arm64": "cortex-a72", "armhf": "cortex-a7"}
 
 // raspiosFiles make Debian boot the way Raspberry Pi OS does. They are modeled on its packages
 // rpi-cloud-init-mods and userconf-pi.
@@ -34,6 +41,7 @@ var raspiosFiles = map[string]string{
 var imagerFiles = map[string]string{
 	"meta-data":   "instance-id: rpi-imager-1\n",
 	"user-data":   "#cloud-config\nhostname: from-imager\nmanage_etc_hosts: true\nbootcmd: [[touch, /run/imager-was-here]]\n",
+	"kernel8.img": "",
 	"cmdline.txt": "root=PARTUUID=1-02 rootwait resize\n",
 }
 
@@ -41,13 +49,16 @@ var imagerFiles = map[string]string{
 // test shell.
 func raspiosRoot(t *testing.T, arch string) string {
 	t.Helper()
-	root := unpackRoot(t, cached(t, "trixie-"+arch, raspiosPackages, func(archive string) {
-		if arch == "arm64" && exec.Command("arch-test", arch).Run() != nil { // the packages' scripts run in an emulator
-			tool(t, "sh", "-c", "mount -t binfmt_misc none /proc/sys/fs/binfmt_misc; /lib/systemd/systemd-binfmt qemu-aarch64.conf")
+	packages := raspiosPackages
+	if arch == "amd64" {
+		packages += clientPackages
+	}
+	root := unpackRoot(t, cached(t, "trixie-"+arch, packages, func(archive string) {
+		if exec.Command("arch-test", arch).Run() != nil {
+			tool(t, "sh", "-c", "mount -t binfmt_misc none /proc/sys/fs/binfmt_misc; /lib/systemd/systemd-binfmt qemu-aarch64.conf qemu-arm.conf")
 		}
-		// The emulator's default CPU has pointer authentication, which Debian 13 uses, and which is very slow to emulate.
-		tool(t, "env", "QEMU_CPU=cortex-a72",
-			"mmdebstrap", "--arch="+arch, "--variant=minbase", "--aptopt=Acquire::Retries 5", "--include="+raspiosPackages, "trixie", archive)
+		tool(t, "env", "QEMU_CPU="+emulatedCPUs[arch],
+			"mmdebstrap", "--arch="+arch, "--variant=minbase", "--aptopt=Acquire::Retries 5", "--include="+packages, "trixie", archive)
 	}))
 	putFiles(t, root, raspiosFiles)
 	enable(t, root, "userconfig.service", "multi-user.target")
@@ -70,16 +81,12 @@ const (
 	workstationAddress = "10.7.0.1"
 )
 
-// newWorkstation creates a site's directory as docs/guides/install.md describes. The user press-7 gets the password
-// "secret".
-func newWorkstation(t *testing.T, gateways int, deb string) *workstation {
+func newWorkstation(t *testing.T) *workstation {
 	t.Helper()
 	d := &workstation{t, filepath.Join(t.TempDir(), siteDir), fmt.Sprintf("cistern-%d-%s", os.Getpid(), t.Name())}
 	tool(t, "ip", "netns", "add", d.network)
 	t.Cleanup(func() { _ = exec.Command("ip", "netns", "delete", d.network).Run() })
 	d.run("ip link add br0 type bridge; ip address add " + workstationAddress + "/24 dev br0; ip link set br0 up")
-	d.run("cistern card new plant-7; echo secret | cistern user add press-7 --file plant-7/users; cp " + deb + " plant-7/")
-	d.run(fmt.Sprintf("sed -i 's/bootstrap_expect = 3/bootstrap_expect = %d/' plant-7/cistern.toml", gateways))
 	return d
 }
 
@@ -121,12 +128,12 @@ type container struct {
 	process     *exec.Cmd
 }
 
-// newContainer returns gateway n of the workstation's site, with an SD card as Raspberry Pi Imager leaves it.
+// newContainer returns a gateway on the workstation's network, with an SD card as Raspberry Pi Imager leaves it.
+// n must be unique.
 func newContainer(d *workstation, n int) *container {
 	c := &container{workstation: d, root: raspiosRoot(d.t, "amd64"), ip: fmt.Sprint("10.7.0.1", n)}
 	c.guest = guest{t: d.t, shell: filepath.Join(c.root, shellPath)}
 	putFiles(d.t, c.drive(), imagerFiles)
-	putFiles(d.t, d.site, map[string]string{c.ip + ".toml": fmt.Sprintf("[machine]\nhostname = 'gateway-%d'\naddress = '%s/24'\nntp = ['%s']\n", n, c.ip, workstationAddress)})
 	d.t.Cleanup(func() {
 		if d.t.Failed() {
 			out, _ := c.try("cat /boot/firmware/cistern/log.txt || true; journalctl -b -n 60 -u 'cistern*'")
@@ -139,10 +146,15 @@ func newContainer(d *workstation, n int) *container {
 
 func (c *container) drive() string { return filepath.Join(c.root, "boot/firmware") }
 
-// card runs "cistern card" for this gateway.
-func (c *container) card(flags ...string) {
+// card runs ./cross/card for this gateway, and returns its output. No Raspberry Pi has this host's architecture, so
+// card then adds the package deb.
+func (c *container) card(deb string, flags ...string) string {
 	c.t.Helper()
-	c.workstation.run(fmt.Sprintf("cistern card plant-7 --overlay plant-7/%s.toml %s %s", c.ip, c.drive(), strings.Join(flags, " ")))
+	debsMu.Lock()
+	defer debsMu.Unlock()
+	out := c.workstation.run(fmt.Sprintf("cd %s; go run ./cross/card %s %s --site %s %s", clone, c.drive(), brokerAddress, c.workstation.site, strings.Join(flags, " ")))
+	tool(c.t, "cp", deb, c.drive()+"/cistern/cistern_amd64.deb")
+	return out
 }
 
 // boot restarts the container. With hasCable it is on the workstation's network; otherwise it has no network.
@@ -190,7 +202,7 @@ func (c *container) awaitReady() {
 func (c *container) publish(n int) {
 	c.t.Helper()
 	await.True(c.t, func() bool { _, err := c.workstation.try("cistern status --gateway " + c.ip); return err == nil }, "the address %s", c.ip)
-	c.workstation.run(fmt.Sprintf(`mosquitto_pub -h %s -u press-7 -P secret -q 1 -t plant/press -m '{"n":%d}'`, c.ip, n))
+	c.workstation.run(fmt.Sprintf(`mosquitto_pub -h %s -u device -P $(cat plant-7/device.password) -q 1 -t plant/press -m '{"n":%d}'`, c.ip, n))
 }
 
 // variant returns a package with another version. A script can change its files.
