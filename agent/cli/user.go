@@ -36,8 +36,8 @@ starts. If the site has operators, changes need your operator key: see
 "cistern operator". Passwords are stored as hashes.
 
 With --file, the commands only read or write a password file, like
-mosquitto_passwd. Use that for the web UI's login, or for a gateway that does
-not run yet: it imports the file that password_file in [mqtt] names.
+mosquitto_passwd. Use that for "cistern fleet --serve", or for a gateway that
+does not run yet: it imports the file that password_file in [mqtt] names.
 
     $ cistern user add press-7 --file users
 `

@@ -7,7 +7,6 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -105,9 +104,7 @@ func buildPackages(dir string, architectures []string) (map[string]string, error
 
 // reachBroker returns an error unless this host can connect to the address.
 func reachBroker(address string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
-	defer cancel()
-	c, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+	c, err := net.DialTimeout("tcp", address, 3*time.Second)
 	if err != nil {
 		return err
 	}
