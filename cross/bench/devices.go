@@ -12,7 +12,7 @@ import (
 )
 
 // connectStorm measures how long it takes to authenticate many devices that connect at the same time, as
-// they do after a power outage. docs/reference/security.md quotes the result.
+// they do after a power outage. docs/guides/secure.md quotes the result.
 func connectStorm(ctx context.Context, p *plan) error {
 	dir := filepath.Join(p.dir, "gateway")
 	file := filepath.Join(p.dir, "users")

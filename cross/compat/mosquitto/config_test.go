@@ -242,7 +242,7 @@ func (s *scenario) writeFiles(t *testing.T) *files {
 	return f
 }
 
-// mayDiffer reports whether the scenario uses anything that docs/reference/mosquitto-import.md lists as a difference.
+// mayDiffer reports whether the scenario uses anything that the importer reports as a difference.
 func (s *scenario) mayDiffer() bool {
 	for i, l := range s.listeners {
 		text := strings.Join(slices.Concat(l.lines, s.security(i)), "\n")

@@ -26,7 +26,7 @@ func newExcuse(e guarantees.Exception, when string) excuse {
 	return x
 }
 
-// summaryLimitation stands for the list under "The health summary" in docs/reference/health.md.
+// summaryLimitation stands for the list under "The health summary" in docs/guides/monitor.md.
 const summaryLimitation = "a limitation of the summary"
 
 // Excuses for what a gateway reports.
