@@ -115,7 +115,7 @@ func (c *coverage) contact(gap time.Duration) time.Duration {
 	return contactTime
 }
 
-// The counts are those of docs/reference/upstream.md, plus one: kfake lists no producers, so a batch has to be read.
+// The counts are those of DESIGN.md, plus one: kfake lists no producers, so a batch has to be read.
 func TestRoundTripsAfterOutage(t *testing.T) {
 	t.Parallel()
 	ca := certstest.New(t, "authority")
