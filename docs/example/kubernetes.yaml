@@ -1,4 +1,4 @@
-# A three-node site: see ../install.md#a-container.
+# A three-node site: see ../guides/install.md#a-container.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: cistern}
