@@ -8,6 +8,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -75,14 +76,17 @@ func (c *command) run(args []string) (err error) {
 
 func (c *command) printf(format string, args ...any) { fmt.Fprintf(c.out, format, args...) }
 
-// openSite opens the site's directory, or creates it. It rejects the card of another site's gateway, which would
-// lose contact with that site.
+// openSite opens the site's directory, or creates it. It rejects a card of another site, since the cause is
+// usually a wrong or forgotten --site.
 func (c *command) openSite() (err error) {
 	dir := c.options.site
+	if rest, err := filepath.Rel(c.options.drive, dir); err == nil && filepath.IsLocal(rest) {
+		return fmt.Errorf("the site's directory %s has secrets that must not stay on the card: pass another --site", dir)
+	}
 	errOtherSite := fmt.Errorf("this card is the gateway %s of another site than %s: pass that site's directory with --site, or flash the card again",
 		c.drive.Identity.Gateway, dir)
 	if !isSiteDir(dir) {
-		if c.drive.IsInstalled {
+		if c.wasPrepared() {
 			return errOtherSite
 		}
 		if err := c.createSite(); err != nil {
@@ -92,16 +96,14 @@ func (c *command) openSite() (err error) {
 	if c.site, err = openSiteDir(dir); err != nil {
 		return err
 	}
-	if c.drive.IsInstalled && !c.isKnownCard() {
+	if c.wasPrepared() && !slices.Contains(c.site.fingerprints, c.drive.Identity.Site) {
 		return errOtherSite
 	}
 	return nil
 }
 
-// isKnownCard reports whether the card was prepared for this site before.
-func (c *command) isKnownCard() bool {
-	return slices.Contains(c.site.fingerprints, c.drive.Identity.Site)
-}
+// wasPrepared reports whether this command has run on the card since it was flashed.
+func (c *command) wasPrepared() bool { return c.drive.Identity != card.Identity{} }
 
 func (c *command) createSite() error {
 	dir := c.options.site
@@ -127,7 +129,7 @@ func (c *command) chooseName() error {
 	case c.drive.IsInstalled && cmp.Or(c.name, own) != own:
 		return fmt.Errorf("this card is the gateway %s, and can't be renamed: omit --name, or flash the card again", own)
 	case c.name != "":
-	case c.isKnownCard():
+	case c.wasPrepared():
 		c.name = own
 		return checkName(own)
 	case wanted == "":
@@ -142,9 +144,17 @@ func (c *command) chooseName() error {
 	return nil
 }
 
+// abandonedName returns the name that only this card had, if it now gets another one, and otherwise "".
+func (c *command) abandonedName() string {
+	if before := c.drive.Identity; before.FirstOfName && before.Gateway != c.name {
+		return before.Gateway
+	}
+	return ""
+}
+
 // otherGateways returns the names of the site's other cards.
 func (c *command) otherGateways() []string {
-	return slices.DeleteFunc(slices.Clone(c.site.gateways), func(name string) bool { return name == c.name })
+	return slices.DeleteFunc(slices.Clone(c.site.gateways), func(name string) bool { return name == c.name || name == c.abandonedName() })
 }
 
 // updateBrokers corrects Kafka's address while the site has no other card. After that, a different address is
@@ -196,7 +206,7 @@ func (c *command) checkConfig() (config.Config, error) {
 // writeCard records the card in the site's directory first, so that an interruption can't lead to two cards with
 // one name, or to two that start a site. If the card can't be written, it removes that record again.
 func (c *command) writeCard(packages map[string]string) (err error) {
-	wasFirst, undo, err := c.site.register(c.name)
+	identity, undo, err := c.site.register(c.name)
 	if err != nil {
 		return err
 	}
@@ -205,8 +215,11 @@ func (c *command) writeCard(packages map[string]string) (err error) {
 			undo()
 		}
 	}()
-	key := c.site.fingerprints[0]
-	content := card.Content{Identity: card.Identity{Site: key, Gateway: c.name}, Packages: packages, Downgrade: c.downgrade}
+	if before := c.drive.Identity; !c.drive.IsInstalled { // until it boots, a card stays what it was
+		identity.FirstOfSite = identity.FirstOfSite || before.FirstOfSite
+		identity.FirstOfName = identity.FirstOfName || (before.FirstOfName && before.Gateway == c.name)
+	}
+	content := card.Content{Identity: identity, Packages: packages, Downgrade: c.downgrade}
 	if _, content.Site, err = c.site.load(c.name); err != nil {
 		return err
 	}
@@ -214,11 +227,17 @@ func (c *command) writeCard(packages map[string]string) (err error) {
 	for _, name := range profiles {
 		content.Site[name] = c.site.path(name)
 	}
-	c.startsSite = c.first || wasFirst || (c.drive.IsFirst && c.isKnownCard())
+	c.startsSite = c.first || identity.FirstOfSite
 	if c.startsSite {
-		if content.First, err = json.Marshal(gatewaysite.AddressBook{Key: key, Expect: new(1)}); err != nil {
+		if content.First, err = json.Marshal(gatewaysite.AddressBook{Key: identity.Site, Expect: new(1)}); err != nil {
 			return err
 		}
 	}
-	return c.drive.Write(content)
+	if err := c.drive.Write(content); err != nil {
+		return err
+	}
+	if name := c.abandonedName(); name != "" {
+		c.site.forget(name)
+	}
+	return nil
 }

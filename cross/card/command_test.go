@@ -123,6 +123,7 @@ func TestOnlyTheFirstCardStartsTheSite(t *testing.T) {
 		t.Errorf("got\n%swant a warning that the card waits for a site", out)
 	}
 	w.run("gateway-1", true, spare, "--first")
+	w.run("gateway-1", false, spare) // the operator takes it back
 }
 
 // A card that failed does not use up the site's first card, or a name.
@@ -144,8 +145,11 @@ func TestNames(t *testing.T) {
 	again := flash(t, "hostname: hall-1")
 	w.run("gateway-2", false, again)
 	w.run("hall-1", false, again, "--name=HALL-1")
-	w.run("gateway-3", false, flash(t, "hostname: raspberrypi"))
-	w.run("gateway-4", false, flash(t, "hostname: ../x"))
+	w.run("gateway-2", false, flash(t, "hostname: raspberrypi")) // that name is free again
+	w.run("gateway-3", false, flash(t, "hostname: ../x"))
+	w.run("other", false, again, "--name=other") // hall-1 belongs to the first card, and stays taken
+	w.run("gateway-5", false, flash(t, "hostname: hall-1"))
+	w.run("hall-1", false, again, "--name=hall-1")
 	boot(t, again)
 	w.reject("can't be renamed", again, "--name=other")
 	w.reject("must be at most 63 letters", flash(t, ""), "--name=../x")
@@ -175,12 +179,10 @@ func TestCardOfAnotherSite(t *testing.T) {
 	if text := readFiles(t, drive)["cistern/site/cistern.toml"]; !strings.Contains(text, `site = "plant-7"`) {
 		t.Errorf("got the config\n%swant the site plant-7", text)
 	}
-	unused := writeFiles(t, t.TempDir(), readFiles(t, drive))
-	boot(t, drive)
 	w.reject("of another site", drive, kafka) // it does not create the default site either
 	w.run("gateway-1", true, flash(t, ""), kafka)
 	w.reject("of another site", drive, kafka)
-	w.run("gateway-2", false, unused) // it was the first card of the other site only
+	w.reject("must not stay on the card", drive, "--site="+filepath.Join(drive, "site"))
 }
 
 func TestKafkaAddress(t *testing.T) {
@@ -189,8 +191,8 @@ func TestKafkaAddress(t *testing.T) {
 	w.reject("add Kafka's address", drive)
 	w.reject(`addresses look like "kafka.example.com:9092"`, drive, "kafka.example.com")
 	w.reject("would be the gateway itself", drive, "localhost:9092")
-	w.run("gateway-1", true, drive, "typo:9092")
-	w.run("gateway-1", true, drive, kafka+",10.0.0.5:9092")
+	w.run("typo", true, drive, "typo:9092", "--name=typo")
+	w.run("gateway-1", true, drive, kafka+",10.0.0.5:9092", "--name=gateway-1")
 	if text := readFiles(t, drive)["cistern/site/cistern.toml"]; strings.Contains(text, "typo") || !strings.Contains(text, "10.0.0.5:9092") {
 		t.Errorf("got the config\n%swant the corrected address", text)
 	}

@@ -18,6 +18,7 @@ import (
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/netutil/admission"
+	"cistern/firmware/card"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/transport/sitekey"
 )
@@ -169,29 +170,36 @@ func (s *siteDir) unusedName() string {
 	}
 }
 
-// register records that a card is made for a gateway, and reports whether that is the site's first card. If
-// undo fails, the site has a name too many, or its next card needs --first.
-func (s *siteDir) register(gateway string) (isFirst bool, undo func(), err error) {
-	isNew := !slices.Contains(s.gateways, gateway)
-	if isNew {
+// register records that a card is made for a gateway. If undo fails, the site has a name too many, or its next
+// card needs --first.
+func (s *siteDir) register(gateway string) (id card.Identity, undo func(), err error) {
+	id = card.Identity{Site: s.fingerprints[0], Gateway: gateway, FirstOfName: !slices.Contains(s.gateways, gateway)}
+	if id.FirstOfName {
 		if err := atomicfile.MkdirAll(s.path(gatewaysDir), 0o700); err != nil {
-			return false, nil, err
+			return id, nil, err
 		}
 		if err := atomicfile.WriteBytes(s.overlay(gateway), fmt.Appendf(nil, overlayTemplate, gateway)); err != nil {
-			return false, nil, err
+			return id, nil, err
 		}
 		s.gateways = append(s.gateways, gateway)
 	}
-	isFirst = os.Remove(s.path(unusedFile)) == nil
+	id.FirstOfSite = os.Remove(s.path(unusedFile)) == nil
 	undo = func() {
-		if isNew {
-			_ = os.Remove(s.overlay(gateway))
+		if id.FirstOfName {
+			s.forget(gateway)
 		}
-		if isFirst {
+		if id.FirstOfSite {
 			_ = atomicfile.WriteBytes(s.path(unusedFile), nil)
 		}
 	}
-	return isFirst, undo, atomicfile.SyncDir(s.dir)
+	return id, undo, atomicfile.SyncDir(s.dir)
+}
+
+// forget frees the name of a gateway that never ran, unless the operator has edited its overlay.
+func (s *siteDir) forget(gateway string) {
+	if text, _ := os.ReadFile(s.overlay(gateway)); string(text) == fmt.Sprintf(overlayTemplate, gateway) {
+		_ = os.Remove(s.overlay(gateway))
+	}
 }
 
 func (s *siteDir) setBrokers(brokers []string) error {

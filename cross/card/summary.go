@@ -40,7 +40,8 @@ func (c *command) printRole() {
 	others := c.otherGateways()
 	switch {
 	case c.first && len(others) > 0:
-		c.printf("It starts the site again. Don't boot it if another card still has the site's data (%s):\nthere would be two sites.\n", human.Names(others))
+		c.printf("It starts the site again. If another card still has the site's data (%s), there would be\n", human.Names(others))
+		c.printf("two sites: in that case, repeat this command without --first before you boot it.\n")
 	case c.startsSite:
 		c.printf("It works by itself. Two more cards from this command make the site fault-tolerant.\n")
 	case c.drive.IsInstalled:

@@ -58,6 +58,9 @@ var ErrWrongSystem = errors.New(`not the "bootfs" drive of Raspberry Pi OS with 
 type Identity struct {
 	Site    string `json:"site"` // the fingerprint of the site key
 	Gateway string `json:"gateway"`
+
+	FirstOfSite bool `json:"first_of_site"` // no other card was made for the site before
+	FirstOfName bool `json:"first_of_name"` // no other card was made for the gateway before
 }
 
 // Drive is the mounted FAT partition of an SD card.
@@ -66,7 +69,6 @@ type Drive struct {
 
 	Identity    Identity // from an earlier Write; zero after flashing
 	IsInstalled bool     // it may have run as that gateway
-	IsFirst     bool     // an earlier Write made it start a new site, which it has not done yet
 
 	// MayIgnoreTrigger reports whether the SD card appears to have booted before it had the trigger. cloud-init
 	// may then have cached the missing file.
@@ -104,7 +106,6 @@ func Open(dir string) (*Drive, error) {
 	hasBooted := !slices.Contains(strings.Fields(string(kernelLine)), "resize")
 	d.MayIgnoreTrigger = hasBooted && len(existing) == 0
 	d.IsInstalled = d.Identity != Identity{} && (hasBooted || !d.has(setupFile))
-	d.IsFirst = d.has(firstFile)
 	d.Architectures = d.architectures()
 	return d, nil
 }
@@ -134,8 +135,8 @@ type Content struct {
 	Packages  map[string]string // keyed by Debian architecture
 	Site      map[string]string // keyed by slash-separated path under /etc/cistern
 	Downgrade bool              // install the package even if the gateway has a newer version
-	// First becomes site.json in the data directory, unless that exists. It allows the gateway to start a new
-	// site once. It is nil for a card that joins a site.
+	// First becomes site.json in the data directory. It allows a gateway that has no site to start a new
+	// one, once. It is nil for a card that joins a site.
 	First []byte
 }
 

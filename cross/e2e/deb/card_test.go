@@ -105,6 +105,24 @@ func printed(t *testing.T, out, prefix string) string {
 // until returns a script that repeats a command until it succeeds.
 func until(command string) string { return "until " + command + "; do " + backoff + "; done" }
 
+const waitsForSite = "cistern status 2>&1 | tr -s '\n ' ' ' | grep -q 'only joins a site'"
+
+// The site's only card is flashed again. It waits for the site, until the operator says that it is gone.
+func TestOnlyCardFlashedAgain(t *testing.T) {
+	deb := debFile(t, older, "amd64")
+	d := newWorkstation(t)
+	d.serveDHCP()
+	newContainer(d, 1).card(deb)
+	c := newContainer(d, 2)
+	c.card(deb, "--name=from-imager")
+	c.boot(true)
+	c.run(until(waitsForSite))
+	c.kill()
+	c.card(deb, "--first")
+	c.boot(true)
+	c.awaitReady()
+}
+
 // Cards with default settings, all with the same host name from Imager, form one site. A laptop finds them by
 // mDNS, and runs the printed commands.
 func TestCardsFormOneSite(t *testing.T) {
@@ -122,7 +140,6 @@ func TestCardsFormOneSite(t *testing.T) {
 		return c, c.card(deb, flags...)
 	}
 	const siteID = `cistern status --json | sed -n '/^  "site": {/,$ s/^    "id": //p' | head -1`
-	const waitsForSite = "cistern status 2>&1 | tr -s '\n ' ' ' | grep -q 'only joins a site'"
 
 	t.Log("the second card boots before the first")
 	first, firstOut := newCard()
