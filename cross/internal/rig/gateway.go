@@ -29,12 +29,12 @@ type Gateway struct {
 	Kafka      string // where Kafka clients connect, if the local config uses this address
 	WebAddress string // address of the web UI and the metrics
 	Data       string // data directory
+	Binary     string // what the next Start or Run executes
 
 	// CommandPrefix is prepended to the gateway's command line, as in "ip netns exec NAME". The prefix
 	// command must exec the binary, because signals are sent to the process that was started.
 	CommandPrefix []string
 
-	binary  string
 	dir     string // holds the local config and the socket
 	process *Process
 	client  *api.Client
@@ -70,7 +70,7 @@ const CommandSite = "plant"
 
 // NewGatewayAt is like NewGateway, but also takes the gateway's name and the address that devices connect to.
 func NewGatewayAt(binary, name, address, dir, data, uplink, more string) (*Gateway, error) {
-	g := &Gateway{Name: name, Address: address, Data: data, binary: binary, dir: dir}
+	g := &Gateway{Name: name, Address: address, Data: data, Binary: binary, dir: dir}
 	g.client = api.NewClient(g.Socket())
 	var err error
 	if g.WebAddress, err = FreeAddress(); err != nil {
@@ -125,7 +125,7 @@ func (g *Gateway) ConfigFile() string { return filepath.Join(g.dir, "cistern.tom
 
 // Start starts the gateway and waits until it responds to a status request.
 func (g *Gateway) Start(ctx context.Context) error {
-	argv := append(slices.Clone(g.CommandPrefix), g.binary, "run", "--config", g.ConfigFile())
+	argv := append(slices.Clone(g.CommandPrefix), g.Binary, "run", "--config", g.ConfigFile())
 	p, err := Start(nil, argv[0], argv[1:]...)
 	if err != nil {
 		return err
@@ -181,7 +181,7 @@ func (g *Gateway) Status(ctx context.Context) (*api.Document, error) {
 
 // Run runs another cistern command, such as "check", with this gateway's local config and returns its output.
 func (g *Gateway) Run(args ...string) (string, error) {
-	return command(g.binary, append(args, "--config", g.ConfigFile())...)
+	return command(g.Binary, append(args, "--config", g.ConfigFile())...)
 }
 
 // AwaitDrained waits until the gateway has no backlog. If progress is not nil, it is
