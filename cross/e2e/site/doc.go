@@ -22,7 +22,7 @@
 // After SIGKILL, unsynced writes survive in the kernel's page cache. Power cuts are tested in segstore and
 // cross/sim.
 //
-// The tests need root and nft (Debian package nftables). Tests with the build tag "e2e"
+// The tests need root, nft (Debian package nftables) and zstd. Tests with the build tag "e2e"
 // run for every change, and those that also have the tag "verify" before a release.
 // CISTERN_SITE_LONG=1 makes them run for hours. CISTERN_SITE_LOGS=1 prints the output of all gateways.
 //

@@ -51,12 +51,16 @@ func TestRetainedMessagesSurviveCrashes(t *testing.T) {
 }
 
 // connect connects a client to a gateway.
-func (s *Site) connect(t *testing.T, g *Gateway, name string) mqtt.Client {
+func (s *Site) connect(t *testing.T, g *Gateway, name string, changes ...func(*mqtt.ClientOptions)) mqtt.Client {
 	t.Helper()
 	dial := (&Subscriber{site: s}).dial // from the host of the devices
+	o := mqtt.NewClientOptions().AddBroker("tcp://" + g.Address).SetClientID(name).SetAutoReconnect(false).SetCustomOpenConnectionFn(dial)
+	for _, change := range changes {
+		change(o)
+	}
 	var c mqtt.Client
 	await.True(t, func() bool {
-		c = mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + g.Address).SetClientID(name).SetAutoReconnect(false).SetCustomOpenConnectionFn(dial))
+		c = mqtt.NewClient(o)
 		token := c.Connect()
 		return token.Wait() && token.Error() == nil
 	}, "a connection to %s", g.Gateway.Name)

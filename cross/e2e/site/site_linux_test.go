@@ -144,7 +144,7 @@ func (s *Site) Add(expect int, siteTOML string) (*Gateway, error) {
 		return nil, err
 	}
 	g := &Gateway{Host: h, dir: filepath.Join(s.dir, name)}
-	if err := os.Mkdir(g.dir, 0o755); err != nil {
+	if err := os.MkdirAll(g.dir, 0o755); err != nil {
 		return nil, err
 	}
 	if err := s.copyKey(g); err != nil {
