@@ -1,0 +1,145 @@
+//go:build e2e && verify
+
+package site
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"cistern/agent/api"
+	"cistern/bridge/downlink"
+	"cistern/cross/internal/rig"
+	"cistern/cross/internal/rig/rigtest"
+	"cistern/gossip/metadata"
+)
+
+// upgradeSite is a site whose gateways run the binary of previousCommit or the current one.
+type upgradeSite struct {
+	*Site
+	oldBinary string
+	exchanges int64 // calls of exchangeState so far
+	revision  int64 // of the site config
+}
+
+// A site of the previous version is upgraded one gateway at a time while devices publish, with one rollback. In between,
+// each version leads Raft and all partitions, and reads what the other has written. (90 s)
+func TestRollingUpgrade(t *testing.T) {
+	oldBinary, err := rig.BuildCommit(t.Context(), previousCommit) // before t.Parallel: the compiler would starve other sites
+	must(t, err)
+	t.Parallel()
+	s := &upgradeSite{Site: &Site{toml: Stream(3, 2) + rigtest.DownlinkTOML}, oldBinary: oldBinary}
+	s.beforeStart = func() { s.programs.Cistern = oldBinary }
+	startSiteWith(t, 3, s.Site)
+	subscriber := s.Subscribe(t.Context(), "historian", 1, s.Gateways...)
+	f := s.StartFleet(t.Context(), 6, interval, devicesMove, s.Gateways...)
+	a, b, c := s.Gateways[0], s.Gateways[1], s.Gateways[2]
+	newBinary := programs.Cistern
+
+	s.restart(t, a, newBinary) // an old gateway now leads Raft
+	s.runMixed(t, f, a, c)
+	s.restart(t, a, oldBinary)
+	s.restart(t, a, newBinary)
+
+	s.restart(t, b, newBinary)
+	s.restart(t, c, oldBinary) // a new gateway now leads Raft
+	s.runMixed(t, f, b, c)
+
+	s.restart(t, c, newBinary)
+	f.awaitEachAcked(t)
+	checkReceived(t, s.Site, f, subscriber)
+	awaitVerified(t, s.Site)
+	finishAndCheck(t, s.Site)
+}
+
+// restart restarts a gateway with the given binary, once another gateway leads Raft. It waits until all gateways see
+// that it runs that version.
+func (s *upgradeSite) restart(t *testing.T, g *Gateway, binary string) {
+	t.Helper()
+	name := g.Gateway.Name
+	must(t, g.Terminate())
+	awaitView(t, s.Site, func(v *rig.View) bool { return v.Quorum != "" && v.Quorum != name })
+	g.Binary = binary
+	must(t, g.Start(t.Context()))
+	must(t, s.AwaitInSync(t.Context()))
+	wantsOld := binary == s.oldBinary
+	for _, observer := range s.Gateways {
+		awaitState(t, observer, fmt.Sprintf("%s with the version of %s", name, binary), func(d *api.Document) bool {
+			version := d.Site.Member(name).Version
+			isOld := strings.Contains(version, previousCommit[:12])
+			return version != "" && isOld == wantsOld
+		})
+	}
+}
+
+// runMixed lets two gateways of different versions lead in turn.
+func (s *upgradeSite) runMixed(t *testing.T, f *Fleet, newer, older *Gateway) {
+	for _, leader := range []*Gateway{newer, older} {
+		for _, g := range s.Others(leader) {
+			mustRun(t, g, "site", "evacuate", g.Gateway.Name)
+		}
+		s.awaitDrainsAll(t, leader)
+		f.awaitEachAcked(t)
+		s.exchangeState(t, newer, older)
+		s.exchangeState(t, older, newer)
+		for _, g := range s.Others(leader) {
+			mustRun(t, g, "site", "evacuate", g.Gateway.Name, "--undo")
+		}
+	}
+	s.exchangeConfig(t, newer, older) // last, because a rollout restarts the gateways
+	s.exchangeConfig(t, older, newer)
+}
+
+// awaitDrainsAll waits until a gateway leads all partitions, including those of tables, and has drained new records.
+func (s *upgradeSite) awaitDrainsAll(t *testing.T, g *Gateway) {
+	t.Helper()
+	name := g.Gateway.Name
+	before := awaitView(t, s.Site, func(v *rig.View) bool {
+		for id, p := range v.Partitions {
+			isDrainedElsewhere := id.Stream == stream && p.Drainer != name
+			if p.Leader != name || isDrainedElsewhere {
+				return false
+			}
+		}
+		return true
+	})
+	awaitState(t, g, "newly drained records", func(d *api.Document) bool {
+		return slices.ContainsFunc(Partitions(d), func(p api.Partition) bool {
+			return p.Cursor > before.Partitions[metadata.PartitionID{Stream: stream, Partition: p.Partition}].EndOffset
+		})
+	})
+}
+
+// exchangeState stores a session, a retained message and a user at one gateway, and expects them and a command at another.
+func (s *upgradeSite) exchangeState(t *testing.T, from, to *Gateway) {
+	s.exchanges++
+	name := fmt.Sprint("exchange-", s.exchanges)
+	topic := "plant/" + name
+
+	s.subscribeAndLeave(t, from, topic)
+	sensor := s.connect(t, from, "sensor")
+	s.publishReading(t, sensor, topic)
+	sensor.Disconnect(0)
+	s.expectRetained(t, to, topic, map[string]string{topic: reading(1)})
+	s.expectQueued(t, to, topic, 1)
+
+	must(t, run(fixturePassword, from.Binary, "user", "add", name, "--config", from.ConfigFile()))
+	s.login(t, to, name, fixturePassword)
+
+	press := rigtest.ConnectPress(t, to.Address, s.DeviceHost.dial)
+	commander := rigtest.NewCommander(t, s.Upstream.Address())
+	commander.Send(rigtest.Command(name))
+	press.Expect(name)
+	commander.Expect(name, downlink.Delivered)
+	press.Disconnect()
+}
+
+// exchangeConfig changes the site config at one gateway, and expects the change at another.
+func (s *upgradeSite) exchangeConfig(t *testing.T, from, to *Gateway) {
+	s.revision++
+	option := fmt.Sprintf("status.report=%dms", 1000+s.revision) // a new value that is short enough for awaitVerified
+	mustRun(t, from, "config", "set", option, "--force")
+	awaitSiteConfig(t, to, s.revision)
+	must(t, s.AwaitInSync(t.Context()))
+}
