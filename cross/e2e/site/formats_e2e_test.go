@@ -68,6 +68,8 @@ func newFixtureSite(n int) *Site {
 		standalone:   n == 1,
 		toml:         fixtureTOML,
 		internalTOML: "segment_bytes = '2MiB'",
+		// A backlog older than 12 hours needs a lease, which the next leader may await for 40 s.
+		rebalanceAfter: "1h",
 	}
 }
 

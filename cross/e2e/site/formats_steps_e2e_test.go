@@ -140,15 +140,20 @@ func awaitVerified(t *testing.T, s *Site) {
 	t.Helper()
 	until := time.Now().Format(time.RFC3339Nano)
 	var r verify.Result
+	var err error
 	_ = rig.Poll(await.Context(t), func() bool { // a timeout shows in the outcome
-		must(t, s.DeviceHost.do(func() (err error) { // the upstream advertises an address in that namespace
+		err = s.DeviceHost.do(func() (err error) { // the upstream advertises an address in that namespace
 			r, err = programs.Verify(t.Context(), "--brokers", s.Uplink.Address(), "--until", until)
 			return err
-		}))
-		return r.Outcome != verify.Unproven
+		})
+		return err == nil && r.Outcome != verify.Unproven // it fails until the first report has arrived
 	})
+	must(t, err)
 	if r.Outcome != verify.Complete || len(r.Sites) != 1 {
 		text, _ := json.Marshal(r)
 		t.Fatalf("cistern verify: got %s, want one complete site", text)
+	}
+	if got, want := r.Sites[0].Records, s.Ledger.Tally().Acked; got < want {
+		t.Errorf("cistern verify found %d records, want at least %d", got, want)
 	}
 }

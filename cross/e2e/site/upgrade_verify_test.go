@@ -24,7 +24,7 @@ type upgradeSite struct {
 }
 
 // A site of the previous version is upgraded one gateway at a time while devices publish, with one rollback. In between,
-// each version leads Raft and all partitions, and reads what the other has written. (90 s)
+// each version leads Raft and all partitions, and reads what the other has written. (2 min)
 func TestRollingUpgrade(t *testing.T) {
 	oldBinary, err := rig.BuildCommit(t.Context(), previousCommit) // before t.Parallel: the compiler would starve other sites
 	must(t, err)
