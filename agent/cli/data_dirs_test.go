@@ -27,6 +27,8 @@ func TestOtherFormatIsRejected(t *testing.T) {
 	}{
 		"later": {"manifest", map[string]any{"version": segstore.Format + 1, "writer": "7.1.0", "logs": "of another type"},
 			"Cistern 7.1.0 wrote the directory and can open it$", "nothing was changed. Install that version"},
+		"earlier": {"manifest", map[string]any{"version": 4, "writer": "0.9.0"},
+			"Cistern 0.9.0 wrote the directory and can open it$", "nothing was changed. Run that version"},
 		"unreleased": {"witness", map[string]any{"Version": 3, "Writer": "0.10.0"},
 			"commit bb9cef5c can still drain it$", "nothing was changed. Build that commit"},
 	} {

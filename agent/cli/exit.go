@@ -95,9 +95,12 @@ func classify(err error) *exitError {
 	var hinted *fault.Hinted
 	var format *segstore.FormatError
 	switch {
-	case errors.As(err, &format) && format.Format < segstore.Format:
+	case errors.As(err, &format) && format.Format == 0:
 		return &exitError{err, "nothing was changed. Build that commit (`git checkout " + segstore.UnreleasedCommit + " && make build`), and run it with the " +
 			"previous config, on all gateways of a site, until `cistern drain --until-empty` succeeds. Then start this version with an empty data directory", exitFailed}
+	case errors.As(err, &format) && format.Format < segstore.Format:
+		return &exitError{err, "nothing was changed. Run that version, on all gateways of a site, until `cistern drain --until-empty` succeeds. " +
+			"Then start this version with an empty data directory", exitFailed}
 	case errors.As(err, &format):
 		return &exitError{err, "nothing was changed. Install that version again, or a later one", exitFailed}
 	case errors.As(err, &classified): // after FormatError, for which a command's hint about a wrong directory would mislead
