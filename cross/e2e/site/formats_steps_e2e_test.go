@@ -3,7 +3,6 @@
 package site
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"net"
@@ -89,8 +88,7 @@ func (s *Site) login(t *testing.T, g *Gateway, user, password string) {
 // kafkaAdmin returns a Kafka client of the first gateway.
 func (s *Site) kafkaAdmin(t *testing.T) *kadm.Client {
 	t.Helper()
-	dial := func(ctx context.Context, _, address string) (net.Conn, error) { return s.DeviceHost.dial(ctx, address) }
-	client, err := kgo.NewClient(kgo.SeedBrokers(net.JoinHostPort(s.Gateways[0].IP, kafkaPort)), kgo.Dialer(dial))
+	client, err := kgo.NewClient(kgo.SeedBrokers(net.JoinHostPort(s.Gateways[0].IP, kafkaPort)), kgo.Dialer(dialerOf(s.DeviceHost)))
 	must(t, err)
 	t.Cleanup(client.Close)
 	return kadm.NewClient(client)
@@ -120,13 +118,6 @@ func awaitSiteConfig(t *testing.T, g *Gateway, revision int64) {
 	awaitState(t, g, fmt.Sprint("revision ", revision, " of the site config"), func(d *api.Document) bool {
 		return d.SiteConfig != nil && d.SiteConfig.Revision == revision && !d.SiteConfig.RollingOut
 	})
-}
-
-func awaitView(t *testing.T, s *Site, wanted func(*rig.View) bool) *rig.View {
-	t.Helper()
-	v, err := s.AwaitView(await.Context(t), 100*time.Millisecond, wanted, nil)
-	must(t, err)
-	return v
 }
 
 // awaitBacklog waits until the site has exactly this many undrained records.

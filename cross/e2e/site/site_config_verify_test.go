@@ -41,10 +41,7 @@ func (s *configSite) siteConfig(g *Gateway) *configdata.Site {
 func (s *configSite) awaitRevision(revision int64, gateways ...*Gateway) {
 	s.Helper()
 	for _, g := range gateways {
-		poll(s, func() bool {
-			d, err := g.Status(s.Context())
-			return err == nil && d.SiteConfig != nil && d.SiteConfig.Revision == revision && !d.SiteConfig.RollingOut
-		}, "%s to have revision %d", g.Gateway.Name, revision)
+		awaitSiteConfig(s.T, g, revision)
 	}
 }
 

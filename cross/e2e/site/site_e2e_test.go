@@ -216,8 +216,14 @@ func awaitGreen(t testing.TB, s *Site) {
 // awaitDrained waits until all of the site's records are upstream.
 func awaitDrained(t testing.TB, s *Site) {
 	t.Helper()
-	_, err := s.AwaitView(await.Context(t), 100*time.Millisecond, (*rig.View).Drained, nil)
+	awaitView(t, s, (*rig.View).Drained)
+}
+
+func awaitView(t testing.TB, s *Site, wanted func(*rig.View) bool) *rig.View {
+	t.Helper()
+	v, err := s.AwaitView(await.Context(t), 100*time.Millisecond, wanted, nil)
 	must(t, err)
+	return v
 }
 
 // awaitIdle waits until all records are replicated and drained, and returns the in-sync

@@ -77,14 +77,14 @@ func (s *upgradeSite) restart(t *testing.T, g *Gateway, binary string) {
 func (s *upgradeSite) runMixed(t *testing.T, f *Fleet, newer, older *Gateway) {
 	for _, leader := range []*Gateway{newer, older} {
 		for _, g := range s.Others(leader) {
-			mustRun(t, g, "site", "evacuate", g.Gateway.Name)
+			evacuate(t, s.Site, g)
 		}
 		s.awaitDrainsAll(t, leader)
 		f.awaitEachAcked(t)
 		s.exchangeState(t, newer, older)
 		s.exchangeState(t, older, newer)
 		for _, g := range s.Others(leader) {
-			mustRun(t, g, "site", "evacuate", g.Gateway.Name, "--undo")
+			evacuate(t, s.Site, g, "--undo")
 		}
 	}
 	s.exchangeConfig(t, newer, older) // last, because a rollout restarts the gateways
