@@ -78,3 +78,15 @@ func (b *board) cutPower(seed uint64) nbd.Cut {
 	must(b.t, b.server.Close())
 	return b.card.Restore()
 }
+
+// cutPowerDuringWrite cuts the power after this many more writes to the SD card.
+func (b *board) cutPowerDuringWrite(writes int64, seed uint64) {
+	b.t.Helper()
+	b.card.CutAfter(writes, seed)
+	select {
+	case <-b.card.PowerLost():
+	case <-within(b.t, maxStep).Done():
+		b.t.Fatalf("too few writes to the disk for the power cut\n%s", b.tail())
+	}
+	b.t.Logf("power cut: %v", b.cutPower(0))
+}

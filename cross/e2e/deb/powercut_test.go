@@ -62,13 +62,7 @@ func TestPowerCuts(t *testing.T) {
 			c.connect() // from now on a cut can also interrupt the drain
 		}
 		must(t, l.AwaitAcked(within(t, maxBoot), ackedFirst))
-		b.card.CutAfter(1+random.Int64N(maxWrites), random.Uint64())
-		select {
-		case <-b.card.PowerLost():
-		case <-within(t, maxStep).Done():
-			t.Fatalf("too few writes to the disk for the power cut\n%s", b.tail())
-		}
-		t.Logf("round %d: power cut with %d messages acknowledged: %v", round+1, l.Tally().Acked, b.cutPower(0))
+		b.cutPowerDuringWrite(1+random.Int64N(maxWrites), random.Uint64())
 		b.boot()
 	}
 	must(t, l.AwaitAcked(within(t, maxBoot), ackedFirst))

@@ -19,6 +19,7 @@ import (
 	"cistern/cross/internal/fakekafka"
 	"cistern/cross/internal/rig"
 	"cistern/cross/internal/vm"
+	"cistern/gossip/base/human"
 )
 
 // The README's command prepares a card. An emulated board with the Raspberry Pi's kernel boots from it, and loses
@@ -65,7 +66,7 @@ func threeSteps(t *testing.T, arch, ip string) {
 		d.Configure = func(o *mqtt.ClientOptions) { o.SetUsername("device").SetPassword(password) }
 	})
 	must(t, ledger.AwaitAcked(within(t, maxStep), ackedFirst))
-	t.Logf("power cut with %d messages acknowledged: %v", ledger.Tally().Acked, b.cutPower(seed(t)))
+	b.cutPowerDuringWrite(maxWrites, seed(t))
 	must(t, b.card.WriteBack())
 	if bootPartitionContains(t, image, key) {
 		t.Error("the site's key can still be read from the FAT partition")
@@ -89,7 +90,9 @@ func threeSteps(t *testing.T, arch, ip string) {
 	if !result.OK() || fmt.Sprint(readings) != "[21.5]" {
 		t.Errorf("got %+v and the readings %q, want each acknowledged message once and in order, and 21.5", result, readings)
 	}
-	t.Log(l.run(untilKnown(printed(t, out, "go run ./agent/cistern verify"))))
+	report := l.run(untilKnown(printed(t, out, "go run ./agent/cistern verify")))
+	checkContains(t, "cistern verify", report, []string{"cistern-site", " " + human.Count(result.Arrived+1) + " "})
+	t.Log(report)
 
 	t.Log("the power-off request for a held button")
 	b.run("groupadd -f --system gpio; cp /usr/share/doc/cistern/examples/gpio.conf /etc/systemd/system/cistern.service.d/; systemctl daemon-reload; systemctl restart cistern")
