@@ -215,10 +215,9 @@ func (c *command) writeCard(packages map[string]string) (err error) {
 			undo()
 		}
 	}()
-	if before := c.drive.Identity; !c.drive.IsInstalled { // until it boots, a card stays what it was
-		identity.FirstOfSite = identity.FirstOfSite || before.FirstOfSite
-		identity.FirstOfName = identity.FirstOfName || (before.FirstOfName && before.Gateway == c.name)
-	}
+	before := c.drive.Identity
+	identity.FirstOfSite = identity.FirstOfSite || before.FirstOfSite
+	identity.FirstOfName = identity.FirstOfName || (before.FirstOfName && before.Gateway == c.name)
 	content := card.Content{Identity: identity, Packages: packages, Downgrade: c.downgrade}
 	if _, content.Site, err = c.site.load(c.name); err != nil {
 		return err

@@ -113,6 +113,8 @@ func TestOnlyTheFirstCardStartsTheSite(t *testing.T) {
 	w.run("gateway-1", true, first, kafka)
 	w.run("gateway-1", true, first) // once more, before it has booted
 	w.run("gateway-2", false, flash(t, ""), kafka)
+	writeFiles(t, first, map[string]string{"cmdline.txt": "rootwait\n", "cistern/log.txt": "FAILED"})
+	w.run("gateway-1", true, first) // after a boot whose setup failed
 	boot(t, first)
 	w.run("gateway-1", false, first, kafka)
 	w.run("gateway-1", false, flash(t, ""), "--name", "gateway-1")

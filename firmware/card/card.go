@@ -59,8 +59,8 @@ type Identity struct {
 	Site    string `json:"site"` // the fingerprint of the site key
 	Gateway string `json:"gateway"`
 
-	FirstOfSite bool `json:"first_of_site"` // no other card was made for the site before
-	FirstOfName bool `json:"first_of_name"` // no other card was made for the gateway before
+	FirstOfSite bool `json:"first_of_site"` // it was the site's first card, and its setup has not succeeded yet
+	FirstOfName bool `json:"first_of_name"` // it was the gateway's first card, and has not booted yet
 }
 
 // Drive is the mounted FAT partition of an SD card.
@@ -106,6 +106,8 @@ func Open(dir string) (*Drive, error) {
 	hasBooted := !slices.Contains(strings.Fields(string(kernelLine)), "resize")
 	d.MayIgnoreTrigger = hasBooted && len(existing) == 0
 	d.IsInstalled = d.Identity != Identity{} && (hasBooted || !d.has(setupFile))
+	d.Identity.FirstOfSite = d.Identity.FirstOfSite && d.has(firstFile)
+	d.Identity.FirstOfName = d.Identity.FirstOfName && !d.IsInstalled
 	d.Architectures = d.architectures()
 	return d, nil
 }
