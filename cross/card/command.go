@@ -83,8 +83,8 @@ func (c *command) openSite() (err error) {
 	if rest, err := filepath.Rel(c.options.drive, dir); err == nil && filepath.IsLocal(rest) {
 		return fmt.Errorf("the site's directory %s has secrets that must not stay on the card: pass another --site", dir)
 	}
-	errOtherSite := fmt.Errorf("this card is the gateway %s of another site than %s: pass that site's directory with --site, or flash the card again",
-		c.drive.Identity.Gateway, dir)
+	errOtherSite := fmt.Errorf("this card is the gateway %s of another site than %s: pass that site's directory with --site. "+
+		"If you have only rotated the site key, delete cistern.json from the card, and add --name %[1]s", c.drive.Identity.Gateway, dir)
 	if !isSiteDir(dir) {
 		if c.wasPrepared() {
 			return errOtherSite
