@@ -17,11 +17,14 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
+	"cistern/agent/datadir"
+	"cistern/agent/health/warn"
 	"cistern/agent/host/process"
 	"cistern/agent/part"
 	"cistern/agent/site"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
+	"cistern/bridge/status"
 	"cistern/cross/internal/dataset"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/retry"
@@ -191,7 +194,13 @@ func openWritePath(ctx context.Context, s *simulation, fail context.CancelCauseF
 	if err != nil {
 		return nil, err
 	}
-	member, err := site.Open(site.Config{Dir: site.Dir{Config: &c, Store: w.store, Logger: log}, SiteConfig: new(siteconfig.Dir), ProposeTimeout: hangTimeout})
+	member, err := site.Open(site.Config{
+		Dir:            *datadir.ForSite(&c, w.store, log),
+		ProposeTimeout: hangTimeout,
+		SiteConfig:     new(siteconfig.Dir),
+		DiskQuota:      noQuota{},
+		Health:         new(warn.Health),
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -199,7 +208,7 @@ func openWritePath(ctx context.Context, s *simulation, fail context.CancelCauseF
 		go func() { fail(fmt.Errorf("%s stopped: %v", id, run(ctx))) }()
 	}
 	start(part.Journal, w.store.Run)
-	member.Start(start, nil)
+	member.Start(start, noUplink{})
 	w.Journal = member.Forward
 	// Every batch counts as full, so that no commit waits in real time for more readings.
 	w.ingest = ingest.New(ingest.Config{Journal: w, CommitBytes: 1, Logger: log})
@@ -209,6 +218,18 @@ func openWritePath(ctx context.Context, s *simulation, fail context.CancelCauseF
 	})
 	return w, cmp.Or(context.Cause(ctx), err)
 }
+
+// noUplink implements site.Uplink.
+type noUplink struct{}
+
+func (noUplink) UplinkState() string { return status.UplinkNone }
+func (noUplink) DeadLettered() int64 { return 0 }
+
+// noQuota implements site.DiskQuota. Only the store's own limit applies.
+type noQuota struct{}
+
+func (noQuota) IsLow() bool  { return false }
+func (noQuota) IsFull() bool { return false }
 
 // appendCommit appends the readings of the next commit, if there are any.
 func (w *writePath) appendCommit() {
