@@ -68,7 +68,7 @@ func TestWebUIIsOnByDefault(t *testing.T) {
 // One option opens the web UI to the network. It then uses TLS, with a certificate that survives a restart, and
 // serves nothing without the password of an MQTT user.
 func TestWebUIOnTheNetwork(t *testing.T) {
-	c := newAgent(t, "[status]\nhttp = ':0'").config
+	c := newAgent(t, "[status]\nhttp = '0.0.0.0:0'").config
 	c.MQTT.PasswordFile = filepath.Join(t.TempDir(), "users")
 	hash, err := users.Hash("secret", true)
 	await.NoError(t, err)
@@ -101,7 +101,7 @@ func TestWebUIOnTheNetwork(t *testing.T) {
 
 // Without a certificate, the gateway serves its devices, and nothing on the web UI's address.
 func TestWebUIStaysOffWithoutCertificate(t *testing.T) {
-	a := newAgent(t, "[status]\nhttp = ':0'")
+	a := newAgent(t, "[status]\nhttp = '0.0.0.0:0'")
 	await.NoError(t, os.Mkdir(filepath.Join(a.config.Gateway.Data, "web-ui.pem"), 0o700))
 	run(t, a)
 	a.awaitMQTT(t)

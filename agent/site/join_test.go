@@ -20,7 +20,7 @@ func TestJoinStateReason(t *testing.T) {
 		want  string
 	}{
 		"registered":            {nil, ""},
-		"no site yet":           {&joinState{}, ""},
+		"no site yet":           {&joinState{reachable: 1, expect: 3}, ""},
 		"no majority":           {&joinState{site: "x"}, ""},
 		"registration sent":     {&joinState{site: "x", leader: "g1", seesLeader: true}, "g1, which leads the quorum, has not responded yet"},
 		"port closed":           {&joinState{members: []string{"g1", "g2"}, siteAddress: "10.0.0.9:7471"}, "it sees g1, g2, but has not joined their site yet. If this lasts: they need TCP to this gateway at 10.0.0.9:7471"},

@@ -8,6 +8,7 @@ package main
 
 import (
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"net"
@@ -16,8 +17,6 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
-
-	"github.com/spf13/pflag"
 )
 
 const usage = `Usage: go run ./cross/card DRIVE [KAFKA] [FLAGS]
@@ -42,30 +41,41 @@ type options struct {
 
 func main() {
 	c := command{out: os.Stdout, build: buildPackages, reach: reachBroker}
-	if err := c.run(os.Args[1:]); err != nil && !errors.Is(err, pflag.ErrHelp) {
+	if err := c.run(os.Args[1:]); err != nil && !errors.Is(err, flag.ErrHelp) {
 		fmt.Fprintln(os.Stderr, "card:", err)
 		os.Exit(1)
 	}
 }
 
 func parseOptions(args []string, out io.Writer) (o options, err error) {
-	flags := pflag.NewFlagSet("card", pflag.ContinueOnError)
+	flags := flag.NewFlagSet("card", flag.ContinueOnError)
 	flags.StringVar(&o.site, "site", "~/cistern-site", "the site's `DIRECTORY`, which also names it")
 	flags.StringVar(&o.name, "name", "", "the `NAME` of a new gateway, or of the one that this card replaces")
 	flags.BoolVar(&o.first, "first", false, "start the site again, if no other card has its data")
 	flags.BoolVar(&o.downgrade, "downgrade", false, "install this version even if the gateway has a newer one")
-	flags.Usage = func() { fmt.Fprint(out, usage, flags.FlagUsages()) }
-	if err := flags.Parse(args); err != nil {
-		return o, err
+	flags.SetOutput(out)
+	flags.Usage = func() {
+		fmt.Fprint(out, usage)
+		flags.PrintDefaults()
 	}
-	if flags.NArg() < 1 || flags.NArg() > 2 {
+	var operands []string
+	for len(args) > 0 { // Parse stops at each operand, and flags may follow it
+		if err := flags.Parse(args); err != nil {
+			return o, err
+		}
+		if args = flags.Args(); len(args) > 0 {
+			operands = append(operands, args[0])
+			args = args[1:]
+		}
+	}
+	if len(operands) < 1 || len(operands) > 2 {
 		flags.Usage()
 		return o, errors.New("want a DRIVE and a KAFKA address")
 	}
-	if flags.NArg() == 2 {
-		o.brokers = strings.Split(flags.Arg(1), ",")
+	if len(operands) == 2 {
+		o.brokers = strings.Split(operands[1], ",")
 	}
-	if o.drive, err = absolute(flags.Arg(0)); err != nil {
+	if o.drive, err = absolute(operands[0]); err != nil {
 		return o, err
 	}
 	o.site, err = absolute(o.site)
