@@ -152,15 +152,12 @@ func (g *gateway) cutPower() error {
 		return nil
 	}
 	g.isOn = false
+	g.Kill() // first, because a flush that overlaps Abort can report success for data that is lost
+	g.keepLog()
 	if g.disk == nil {
-		g.Kill()
-		g.keepLog()
 		return nil
 	}
-	err := g.disk.Abort()
-	g.Kill()
-	g.keepLog()
-	return errors.Join(err, g.disk.Reattach())
+	return errors.Join(g.disk.Abort(), g.disk.Reattach())
 }
 
 func (g *gateway) shutDown() error {

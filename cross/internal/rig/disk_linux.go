@@ -133,6 +133,8 @@ func DeviceCounters(device string) (Counters, error) {
 }
 
 // Abort makes the file system read-only immediately, even if files are open, as ext4 does after an I/O error.
+// Unsynced data is lost. So may be the data of an fdatasync that is in progress, although ext4 reports success for it. To
+// simulate a power cut, kill the writers first.
 func (d *Disk) Abort() error {
 	_, err := command("mount", "-o", "remount,abort", d.Dir)
 	return err
