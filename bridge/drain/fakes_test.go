@@ -205,7 +205,17 @@ type fakeSink struct {
 	ups    int64           // number of times the uplink has come up
 	lost   byte            // number of times the upstream has lost all records
 
-	cluster string // suffix of the cluster ID
+	cluster string        // suffix of the cluster ID
+	isBack  chan struct{} // if it is not nil, Open waits until it is closed
+}
+
+// replaceCluster takes the uplink down until the returned function is called. It then leads to another cluster.
+func (s *fakeSink) replaceCluster() (restore func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.cluster += "'"
+	s.isBack = make(chan struct{})
+	return func() { close(s.isBack) }
 }
 
 // loseAll makes the upstream lose all records.
@@ -260,6 +270,14 @@ func (s *fakeSink) Traits() Traits {
 func (s *fakeSink) setTraits(t Traits) { s.mu.Lock(); defer s.mu.Unlock(); s.traits = t }
 func (s *fakeSink) Close()             {}
 func (s *fakeSink) Open(ctx context.Context, _ metadata.PartitionID, c *Cursor, opts OpenOptions) (Sender, error) {
+	s.mu.Lock()
+	isBack := s.isBack
+	s.mu.Unlock()
+	if isBack != nil {
+		if err := retry.Await(ctx, isBack); err != nil {
+			return nil, err
+		}
+	}
 	s.mu.Lock()
 	s.opened = append(s.opened, opts)
 	err := s.fail

@@ -406,8 +406,8 @@ func (f *flow) run(ctx context.Context) bool {
 		f.markRetrying()
 		err := f.attempt(ctx)
 		f.markRetrying()
+		f.publish() // the next attempt may wait for the uplink for days
 		if errors.Is(err, errDrained) {
-			f.publish()
 			return true
 		}
 		if ctx.Err() != nil {
@@ -428,7 +428,6 @@ func (f *flow) run(ctx context.Context) bool {
 				continue
 			}
 		}
-		f.publish()
 		f.sleep(ctx, retryNow, f.planRetry(err))
 	}
 	f.first = true
@@ -448,8 +447,7 @@ func (f *flow) awaitFirstRecord(ctx context.Context) {
 // returns false if ctx is canceled.
 func (f *flow) awaitBacklog(ctx context.Context) bool {
 	if next := f.cursor.reached(); next >= f.log.HighWatermark() {
-		f.saveLazily() // the last attempt may have ended before it saved or published its position
-		f.publish()
+		f.saveLazily() // the last attempt may have ended before it saved its position
 		f.markStopped()
 		return f.awaitRecord(ctx, next)
 	}
@@ -498,7 +496,6 @@ func (f *flow) awaitOlderLogs(ctx context.Context) {
 func (f *flow) awaitLimiter(ctx context.Context) {
 	const pollInterval = time.Second
 	f.setState(status.DrainPaced, "")
-	f.publish()
 	for !f.d.cfg.Limiter.Status().Open && retry.Sleep(ctx, pollInterval) == nil {
 	}
 }

@@ -157,3 +157,29 @@ func TestReconnectDelay(t *testing.T) {
 		}
 	})
 }
+
+// The response to the last batch ends an attempt, and the next one waits for the uplink. The batch counts as drained in
+// the meantime. Otherwise the ledger would expect it in the next cluster, and `cistern verify` would call it missing.
+func TestLastBatchBeforeAnOutageCountsAsDrained(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		td := startDrain(t, newFakeLog(t, 0, 1), nil)
+		last := td.sink.take()
+		td.sink.reconnect()
+		time.Sleep(2 * uplinkInterval)
+		restore := td.sink.replaceCluster()
+		td.respond(last)
+		synctest.Wait()
+		end := td.log.EndOffset()
+		if got, _ := td.Cursor(td.log.Partition()); got != end {
+			t.Errorf("during the outage, the cursor is %d, want %d", got, end)
+		}
+
+		restore()
+		td.log.grow(t, 1)
+		td.respondAll()
+		all := td.state.checkpoint(t).Ledger.Destinations
+		if len(all) != 2 || all[1].From != end {
+			t.Errorf("the destinations are %+v, want a second one from offset %d", all, end)
+		}
+	})
+}
