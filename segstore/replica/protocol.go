@@ -1117,11 +1117,15 @@ var ErrDiverged = errors.New("this replica has records that its leader lacks")
 // has all acknowledged records, but an unclean election breaks that guarantee. A log that predates an unclean
 // election is therefore never truncated or reset. That applies even if the leader's start offset is beyond
 // the end of this log, since the records that the leader has deleted may have been different ones.
+//
+// The exception is a member of the ISR. It has joined since that election, so its records are known to be the
+// ones that the leader has deleted.
 func (p *Partition) checkTruncation(to int64) error {
 	switch {
 	case p.log.StartOffset() == p.log.UnsyncedOffset(): // the log is empty
 	case to < p.hw:
 		return fmt.Errorf("%w: all records below %d were acknowledged, but the leader's log in epoch %d matches only up to %d", ErrDiverged, p.hw, p.epoch, to)
+	case p.state.InISR(p.opt.Self) && to >= p.log.UnsyncedOffset():
 	case PredatesUncleanElection(p.log, &p.state):
 		return fmt.Errorf("%w: its log ends in epoch %d, before the unclean election in epoch %d", ErrDiverged, p.log.LastEpoch(), p.state.UncleanEpoch)
 	}

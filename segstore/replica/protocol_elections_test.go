@@ -207,3 +207,27 @@ func TestAcknowledgedRecordsAreNeverTruncated(t *testing.T) {
 		}
 	}
 }
+
+// B has joined the ISR after an unclean election, with a log from before it. Leader A then deletes all those
+// records, so the epochs can't be compared anymore. B must continue at A's log start. If it waited to be orphaned,
+// it would never catch up while leadership keeps moving, and the records would be drained twice.
+func TestInSyncFollowerResetsLogFromBeforeUncleanElection(t *testing.T) {
+	site := newManualSite(t)
+	site.elect(A, allGateways, allGateways...)
+	site.replicate(3, A, B, C)
+	site.elect(metadata.NoNode, nil, allGateways...)
+	site.state.Unclean = 1
+	site.state.UncleanEpoch = site.state.LeaderEpoch + 1
+	site.elect(A, []metadata.NodeID{A}, A, B)
+	site.follow(A, B)
+	site.grant(A)
+	site.notify(A, B)
+	site.write(A, 1)
+	site.gateways[A].log.expire(3)
+
+	if s := site.fetch(A, B); s.Err != nil || !s.Reset {
+		t.Fatalf("B's step: %+v, want a reset", s)
+	}
+	site.follow(A, B)
+	site.wantEqualLogs(A, B)
+}
