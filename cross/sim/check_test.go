@@ -205,7 +205,7 @@ func (c *checker) leaderChanged(g *gateway) {
 	}
 	g.checked = min(g.checked, equalUpTo)
 	switch {
-	case c.unclean && c.s.partitionState().LeaderEpoch == epoch: // the winner of the unclean election
+	case c.unclean && epoch >= c.s.partitionState().UncleanEpoch: // the winner of the unclean election, even if it has been fenced since
 		c.loseFrom(equalUpTo)
 		clear(c.committed[:min(log.start, int64(len(c.committed)))]) // unknown, because the new leader has deleted its batches below log.start
 		c.unclean, c.uncleanEpoch = false, epoch
