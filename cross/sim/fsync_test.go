@@ -19,11 +19,12 @@ func ignoredFsync(seed uint64) Options {
 }
 
 // ignoredFsyncOnly is like ignoredFsync, but the only other faults are short power cuts. Every gateway restarts
-// before its failure is detected, so the logs do not diverge.
+// before its failure is detected, so the logs do not diverge. Power cuts in a row can keep a gateway down for the
+// whole fault phase, so detection takes longer than that.
 func ignoredFsyncOnly(seed uint64) Options {
 	o := ignoredFsync(seed)
 	o.MayDiverge, o.Intervals = false, [faultKinds]time.Duration{blackout: 4 * time.Second, powerCut: 6 * time.Second}
-	o.Detect, o.MaxLag, o.Replace = 8*time.Second, time.Second, 0
+	o.Detect, o.MaxLag, o.Replace = time.Minute, time.Second, 0
 	o.Loss, o.Lost, o.Late, o.StayDead = 0, 0, 0, false
 	return o
 }
