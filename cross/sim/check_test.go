@@ -123,6 +123,9 @@ func (c *checker) checkHighWatermark(g *gateway) {
 	if n := len(c.committed); c.diverged && n > 0 && log.LastEpoch() < c.committed[n-1].epoch {
 		return // this log may have diverged earlier; it will be orphaned, or checked if the site continues with it
 	}
+	if c.diverged && log.LastEpoch() < c.epoch && !c.s.partitionState().InISR(g.id) {
+		return // the same, while the site has committed only older batches since the logs diverged
+	}
 	for i := log.find(max(g.checked, log.start)); i < len(log.batches) && log.batches[i].next <= hw; i++ {
 		c.checkCommitted(g, &log.batches[i])
 	}
@@ -232,6 +235,7 @@ func (c *checker) loseFrom(from int64) {
 // its place. The batches that were committed there must still exist in another log.
 func (c *checker) recordDivergence(from int64) {
 	c.s.count("diverged logs")
+	c.s.trace("the committed batches diverge at offset %d", from)
 	c.diverged = true
 	for _, p := range c.committed[from:] {
 		delete(c.offsets, p.uid)
@@ -247,7 +251,15 @@ func (c *checker) excuseLostSyncs() {
 	if !g.ignoresFsync() || len(p.ISR) != 1 || !p.InISR(c.s.nodeID(g)) {
 		return
 	}
-	for _, lost := range c.committed[min(g.disk.log.EndOffset(), int64(len(c.committed))):] {
+	log := &g.disk.log
+	from := log.EndOffset()
+	for i := range log.batches {
+		// If the disk has lost a truncation too, it has older batches in place of the committed ones.
+		if b := &log.batches[i]; b.base < int64(len(c.committed)) && !c.committed[b.base].is(b) {
+			from = min(from, b.base)
+		}
+	}
+	for _, lost := range c.committed[min(from, int64(len(c.committed))):] {
 		c.excused[lost.uid] = guarantees.OnlyDiskLied
 	}
 }

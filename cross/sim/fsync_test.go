@@ -52,6 +52,19 @@ func TestIgnoredFsyncLosesNothing(t *testing.T) {
 	}
 }
 
+// These seeds produced a violation in the past, caused by the checker.
+func TestIgnoredFsyncRegressionSeeds(t *testing.T) {
+	seeds := []uint64{
+		835005528, 835009257, // the faulty disk lost a truncation, and with it the batches that replaced its tail
+		835004153, // a diverged replica restarted, and its old high watermark replaced the committed batches
+	}
+	for _, r := range runAll(seeds, ignoredFsync) {
+		if r.Violation != nil {
+			t.Errorf("seed %d: %s", r.Seed, r.Violation)
+		}
+	}
+}
+
 // testWithoutSuccession is part of TestMutants.
 func testWithoutSuccession(t *testing.T) {
 	const known = 73 // a seed that is known to produce a violation
