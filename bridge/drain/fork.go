@@ -123,7 +123,8 @@ func (f *fork) hidesSentRecords(below []flowState) bool {
 	front := below[len(below)-1]
 	rest := f.Flows[0]
 	cut := rest.From < f.At && front.End == f.At
-	sentBeyondFork := rest.Position > f.At || rest.InDoubt
+	endsBeforeFork := !rest.Mask.IsZero() && rest.Mask.To <= f.At // a producer ID is never used beyond its mask
+	sentBeyondFork := rest.Position > f.At || (rest.InDoubt && !endsBeforeFork)
 	onlyOpened := !rest.IsOpened() && front.Seed == rest.Seed // opening a flow derives its producer ID
 	replaced := front.Producer != rest.Producer && front.Target.isSame(rest.Target) && !onlyOpened
 	untraceable := replaced || f.IsUnknown

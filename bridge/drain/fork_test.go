@@ -191,3 +191,25 @@ func TestForkKeepsMask(t *testing.T) {
 		}
 	}
 }
+
+// A leader with a short log uses up the mask of the flow that it cut, and continues with a new producer ID. Batches in
+// doubt with the previous ID can lie beyond the cut only if the mask reaches there.
+func TestForkHidesNoRecordsBeyondMask(t *testing.T) {
+	whole := newFakeLog(t, 0, 6)
+	for maskEnd, want := range map[int64]*duplicateRange{40: nil, 41: {From: 40, To: 60, Doubt: DoubtUnknown}} {
+		r := newCheckpoint(0)
+		r.begin(ProducerSession{Seed: 7}, whole)
+		r.Live.Begin(time.Now(), Target{Topic: "t"}, 0)
+		r.Live.InDoubt = true
+		r.Live.Mask = mask{From: 36, To: maskEnd, Bits: "\x02"}
+		r.Older = []flowState{{End: 60, Cursor: r.Live.Cursor}} // a live_first split
+		r.Live = flowState{From: 60, Cursor: r.Live.next(60)}
+
+		r.begin(ProducerSession{Epoch: 1, Seed: 7}, whole.prefix(4))
+		r.Older[0].Producer++
+		r.begin(ProducerSession{Epoch: 2, Seed: 7}, whole)
+		if !reflect.DeepEqual(r.Duplicates, want) {
+			t.Errorf("the mask ends at %d: got possible duplicates %+v, want %+v", maskEnd, r.Duplicates, want)
+		}
+	}
+}
