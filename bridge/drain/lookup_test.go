@@ -870,3 +870,20 @@ func TestLateBatchesStayInDoubt(t *testing.T) {
 		s.finish(0, 0)
 	})
 }
+
+// A broker that hides its log end lists the unreplicated batches of more producer sessions than a checkpoint has ranges,
+// and then loses them all. None of those ranges can vouch for another.
+func TestManyListedBatchesAreLost(t *testing.T) {
+	forEachTopology(t, "", func(t *testing.T, s scenario) {
+		s.broker.quirks.hidesLogEnd = true
+		s.broker.lagging = true
+		for range MaxDrained + 3 {
+			s.boot()
+			s.publish(1)
+			s.deliver()
+			s.endAll()
+		}
+		s.onBroker(func(br *broker) { br.truncate(br.hw) })
+		s.finish(0, 0)
+	})
+}

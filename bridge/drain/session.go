@@ -223,7 +223,8 @@ func (c *checkpoint) addRange(f flowState) bool {
 }
 
 // addDrained adds a range to the drained list. If the list gets too long, it merges two neighbors, of which
-// only the newer keeps its producer ID. If no two can be merged, it drops the oldest ranges beyond MaxDrained.
+// only the newer keeps its producer ID. If no range can vouch for its neighbor, the list may grow to MaxDrained. Beyond
+// that the oldest is merged anyway, which still reveals a loss of both. It is dropped only if it has no neighbor.
 func (c *checkpoint) addDrained(f flowState) {
 	if f.From >= f.End {
 		return
@@ -238,13 +239,15 @@ func (c *checkpoint) addDrained(f flowState) {
 	all := slices.Insert(slices.Clone(c.Drained), at, f)
 	for limit := max(1, min(MaxDrained, maxRanges-len(c.Older))); len(all) > limit; {
 		i := c.smallestPair(all)
-		if i >= 0 {
-			all[i+1].From = all[i].From
-			all[i+1].Merged = true
-		} else if len(all) <= MaxDrained {
+		if i < 0 && len(all) <= MaxDrained {
 			break
 		}
-		all = slices.Delete(all, max(i, 0), max(i, 0)+1)
+		i = max(i, 0)
+		if c.areNeighbors(&all[i], &all[i+1]) {
+			all[i+1].From = all[i].From
+			all[i+1].Merged = true
+		}
+		all = slices.Delete(all, i, i+1)
 	}
 	c.Drained = all
 }
@@ -256,18 +259,22 @@ func (c *checkpoint) smallestPair(drained []flowState) int {
 	fewest := int64(math.MaxInt64)
 	for i := range len(drained) - 1 {
 		a, b := &drained[i], &drained[i+1]
-		isBetween := func(o flowState) bool { return a.From < o.From && o.From < b.From }
-		areNeighbors := !a.Target.IsDifferentTopic(b.Target) && !slices.ContainsFunc(c.Older, isBetween)
 		end := b.UpstreamOffset
 		if b.Horizon != unknownOffset {
 			end = max(end, b.Horizon)
 		}
 		storedLater := max(a.UpstreamOffset, a.Horizon) <= end        // so if b is intact, a is too
 		revealsLoss := storedLater && (b.hasAcked() || !a.hasAcked()) // all records of b may have been skipped
-		if records := b.End - a.From; areNeighbors && revealsLoss && records < fewest {
+		if records := b.End - a.From; c.areNeighbors(a, b) && revealsLoss && records < fewest {
 			best = i
 			fewest = records
 		}
 	}
 	return best
+}
+
+// areNeighbors reports whether two successive drained ranges went to the same topic, and have no undrained range between them.
+func (c *checkpoint) areNeighbors(a, b *flowState) bool {
+	isBetween := func(o flowState) bool { return a.From < o.From && o.From < b.From }
+	return !a.Target.IsDifferentTopic(b.Target) && !slices.ContainsFunc(c.Older, isBetween)
 }
