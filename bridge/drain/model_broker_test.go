@@ -40,6 +40,9 @@ type broker struct {
 	searchFrom     map[int64]int64   // Cursor.UpstreamOffset at each producer's last lookup
 	dropped        []brokerBatch     // listed while unreplicated, and then lost in a failover
 	untraceable    map[recordID]bool // see markUntraceable
+	lost           map[recordID]bool // records that it had stored, and then lost
+	imageBacklog   map[recordID]bool // undrained records of the disk image that was restored last
+	forgotten      map[recordID]bool // see markForgotten
 	brokerLimits   brokerLimits
 	inflation      int // extra bytes that each gateway batch appears to have
 	fetched        int // bytes that lookups have read
@@ -174,6 +177,11 @@ func (br *broker) truncate(to int64) {
 			delete(br.untraceable, r)
 			br.dropped = slices.DeleteFunc(br.dropped, func(old brokerBatch) bool { return old.records[len(old.records)-1] == r })
 		}
+		if a.end > to {
+			for _, r := range a.records {
+				br.lost[r] = true
+			}
+		}
 		if a.end > max(to, br.hw) && a.listedAt > 0 {
 			br.dropped = append(br.dropped, a)
 		}
@@ -204,6 +212,7 @@ func (br *broker) producers() (all []ProducerState, err error) {
 	if br.quirks.hidesLogEnd {
 		br.markUntraceable()
 	}
+	br.markForgotten()
 	for id, p := range br.ids {
 		all = append(all, ProducerState{ID: id, LastSequence: (p.next - 1) & sequenceMask, LastTimestamp: p.latest})
 	}
@@ -231,6 +240,35 @@ func (br *broker) markUntraceable() {
 			for _, r := range a.records {
 				br.untraceable[r] = true
 			}
+		}
+	}
+}
+
+// markForgotten runs at each lookup. A broker that has forgotten a producer early, and lists one with an older record, seems
+// to prove that the former never sent anything. A restored image may then resend the part of its backlog that the broker
+// has, from that producer's records on (upstream-forgot-producer).
+func (br *broker) markForgotten() {
+	oldestListed := int64(math.MaxInt64)
+	for _, p := range br.ids {
+		oldestListed = min(oldestListed, p.latest)
+	}
+	from := int64(math.MaxInt64)
+	var sent []recordID
+	for _, a := range br.log {
+		isForgottenEarly := br.ids[a.id] == nil && time.Since(time.UnixMilli(a.timestamp)) < br.producerTTL/2
+		for _, r := range a.records {
+			if !br.imageBacklog[r] {
+				continue
+			}
+			sent = append(sent, r)
+			if isForgottenEarly && oldestListed <= br.brokerLimits.stored[r] {
+				from = min(from, r.offset)
+			}
+		}
+	}
+	for _, r := range sent {
+		if r.offset >= from {
+			br.forgotten[r] = true
 		}
 	}
 }

@@ -24,7 +24,8 @@ func newSimulation(t *testing.T, seed uint64, m mutants) *simulation {
 	w := &simulation{t: t, number: seed, rng: rng, mutants: m, log: &siteLog{}, siteState: &siteState{}, seed: 1,
 		missing: map[recordID]bool{}, reported: map[recordID]bool{}}
 	w.broker = &broker{logf: w.logf, ids: map[int64]*producer{}, poison: map[recordID]string{}, producerTTL: 24 * time.Hour,
-		searchFrom: map[int64]int64{}, untraceable: map[recordID]bool{}, unwanted: map[recordID]int32{}, entries: map[string]lease.Entry{}, brokerLimits: newBrokerLimits(rng)}
+		searchFrom: map[int64]int64{}, untraceable: map[recordID]bool{}, lost: map[recordID]bool{}, forgotten: map[recordID]bool{},
+		unwanted: map[recordID]int32{}, entries: map[string]lease.Entry{}, brokerLimits: newBrokerLimits(rng)}
 	w.order = Order(rng.IntN(2))
 	w.plan, w.broker.quirks = newPlan(rng)
 	w.plan.filters = seed%3 == 2 && m == mutants{} && !w.plan.images // disk-rolled-back: the copies would skip different records
@@ -79,7 +80,7 @@ func newPlan(rng *rand.Rand) (p plan, d quirks) {
 	if d.rejectsUnknown || d.emptyNeedsZero { // disk-rolled-back: the original has changed its producer ID
 		p.images = false
 	}
-	if p.images { // disk-rolled-back: Kafka has deleted what the original sent, or expires producers early
+	if p.images { // disk-rolled-back: Kafka has deleted what the original sent
 		p.expiry = false
 	}
 	// upstream-lost-records: a previous topic is not watched. disk-rolled-back: an image does not know later topics.
@@ -634,9 +635,30 @@ func (s *simulation) stepRestoreImage() {
 	s.siteState.mu.Lock()
 	s.siteState.durable, s.siteState.lazy = i.checkpoint, nil
 	s.siteState.mu.Unlock()
+	if s.plan.earlyExpiry {
+		backlog := s.imageBacklog()
+		s.broker.mu.Lock()
+		s.broker.imageBacklog = backlog
+		s.broker.mu.Unlock()
+	}
 	s.order = i.order
 	s.seed++  // the site starts a new cluster generation
 	s.start() // before new records are stored
+}
+
+// imageBacklog returns the records that the image has not drained.
+func (s *simulation) imageBacklog() map[recordID]bool {
+	drained, err := DrainedOffset(s.image.checkpoint, s.log.view(-1))
+	if err != nil {
+		s.t.Fatalf("seed %d: reading the image's checkpoint: %v", s.number, err)
+	}
+	backlog := map[recordID]bool{}
+	for _, k := range s.image.batches {
+		for o := max(drained, k.first); o < k.next; o++ {
+			backlog[recordID{k.history, o}] = true
+		}
+	}
+	return backlog
 }
 
 // lose makes the upstream lose acknowledged records.

@@ -61,7 +61,7 @@ type simulation struct {
 	trace      uint64            // sum of the hashes of all steps, lookups and requests, with their times; those of one instant have no order
 	reported   map[recordID]bool // records that a gateway has reported as possible duplicates
 	duplicates int               // number of records that have arrived more than once
-	unknown    int               // number of reports with DoubtUnknown
+	unknown    []Range           // the reports with DoubtUnknown
 }
 
 // plan selects the kinds of events for a random seed.
@@ -333,7 +333,7 @@ func (g *simGateway) onPossibleDuplicates(u status.InDoubtRange) {
 	s.traceMu.Lock()
 	defer s.traceMu.Unlock()
 	if u.Doubt == DoubtUnknown {
-		s.unknown++
+		s.unknown = append(s.unknown, Range{From: u.First, To: u.Last + 1})
 	}
 	if u.Doubt == DoubtResent || s.mutants.silentResend { // DoubtResent is about ordering, not duplicates
 		return
@@ -439,7 +439,7 @@ func (s *simulation) check() error {
 	for _, a := range s.broker.log {
 		for _, r := range a.records {
 			seen[r]++
-			if before, ok := last[a.id]; ok && r.offset <= before && !s.reported[r] {
+			if before, ok := last[a.id]; ok && r.offset <= before && !s.mayRepeat(r) {
 				return fmt.Errorf("producer %d: got offset %d after %d", a.id, r.offset, before)
 			}
 			last[a.id] = r.offset
@@ -455,7 +455,7 @@ func (s *simulation) check() error {
 	twice, lost := []recordID{}, []recordID{}
 	for r, n := range seen {
 		s.duplicates += min(1, n-1)
-		if n > 1 && !s.reported[r] {
+		if n > 1 && !s.mayRepeat(r) {
 			twice = append(twice, r)
 		}
 	}
@@ -469,10 +469,28 @@ func (s *simulation) check() error {
 	if len(twice)+len(lost) > 0 {
 		return fmt.Errorf("%d records lost %v, %d twice %v", len(lost), first(lost), len(twice), first(twice))
 	}
-	if s.unknown > 0 && !s.mayBeUnknown() && !s.plan.losses {
-		return fmt.Errorf("%d reports of unknown records, although the lookups could read the whole partition", s.unknown)
+	unexplained := slices.DeleteFunc(slices.Clone(s.unknown), s.hasLossAmongSkipped)
+	if len(unexplained) > 0 && !s.mayBeUnknown() && !s.plan.losses {
+		return fmt.Errorf("%d reports of unknown records, although the lookups could read the whole partition", len(unexplained))
 	}
 	return s.checkStrict(seen, untraceable)
+}
+
+// mayRepeat reports whether a record is allowed to arrive twice.
+func (s *simulation) mayRepeat(r recordID) bool { return s.reported[r] || s.broker.forgotten[r] }
+
+// hasLossAmongSkipped reports whether a broker that hides its log end has lost records of a range in which a filter
+// has skipped others. The drain then can't tell which ones it has lost (skipped in docs/reference/upstream.md).
+func (s *simulation) hasLossAmongSkipped(in Range) bool {
+	hasAny := func(records map[recordID]bool) bool {
+		for r := range records {
+			if in.From <= r.offset && r.offset < in.To {
+				return true
+			}
+		}
+		return false
+	}
+	return s.plan.filters && s.broker.quirks.hidesLogEnd && hasAny(s.broker.lost) && hasAny(s.missing)
 }
 
 // mayBeUnknown reports whether a lookup may be unable to read all that it needs.
@@ -546,6 +564,15 @@ func TestModel(t *testing.T) {
 func TestListedBatchIsLostAfterNewerRange(t *testing.T) {
 	if _, err := model(t, 589476660, mutants{}); err != nil {
 		t.Error(err)
+	}
+}
+
+// These runs reach exceptions that few seeds do: see broker.markForgotten and simulation.hasLossAmongSkipped.
+func TestRareExceptions(t *testing.T) {
+	for _, seed := range []int{461738925, 461729969} {
+		if _, err := model(t, seed, mutants{}); err != nil {
+			t.Errorf("seed %d: %v", seed, err)
+		}
 	}
 }
 
