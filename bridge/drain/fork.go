@@ -24,7 +24,7 @@ type fork struct {
 	Abandoned Tally       `msgpack:"aban,omitempty"` // the abandoned count, excluding Flows
 	// Omissions holds those of the ledger that extended beyond At.
 	Omissions []status.Omission `msgpack:"omitted,omitempty"`
-	// IsUnknown is set if the records just below At were resent because no lookup could find them.
+	// IsUnknown is set if the records just below At were unknown when they were resent, or got a new producer ID.
 	IsUnknown bool `msgpack:"unknown,omitempty"`
 	// UnknownEnd is that of the checkpoint before the session.
 	UnknownEnd int64 `msgpack:"unknown_end,omitempty"`
@@ -131,7 +131,7 @@ func (f *fork) hidesSentRecords(below []flowState) bool {
 	return cut && sentBeyondFork && untraceable
 }
 
-// withUnknown returns the fork updated after the records below end were reported as unknown.
+// withUnknown returns the fork updated for unknown records below end.
 func (f *fork) withUnknown(end int64) *fork {
 	if f == nil || end != f.At {
 		return f

@@ -3,6 +3,7 @@ package drain
 import (
 	"maps"
 	"reflect"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -211,5 +212,58 @@ func TestForkHidesNoRecordsBeyondMask(t *testing.T) {
 		if !reflect.DeepEqual(r.Duplicates, want) {
 			t.Errorf("the mask ends at %d: got possible duplicates %+v, want %+v", maskEnd, r.Duplicates, want)
 		}
+	}
+}
+
+// leadWithShortLog lets a gateway lead for a minute whose log ends at the given offset.
+func (s scenario) leadWithShortLog(end int64) {
+	whole := s.log
+	s.log = &siteLog{batches: slices.Clone(whole.batches), start: whole.start, deleted: whole.deleted, hw: whole.hw, end: whole.end, epoch: whole.epoch}
+	s.log.truncate(end)
+	s.boot()
+	for range 60 {
+		s.sleep(time.Second)
+		s.deliver()
+	}
+	s.endAll()
+	whole.epoch = s.log.epoch + 1
+	s.log = whole
+}
+
+// The upstream has the records up to offset 30, which the stored cursor does not show. Retention deletes the first ones, so
+// a leader with a short log changes the producer ID. The next leader has the rest, and must find them or report them.
+func TestGapBeforeFork(t *testing.T) {
+	for name, c := range map[string]struct {
+		quirks               quirks
+		image                bool // the cursor is from before the first batch was sent
+		logEnd               int64
+		duplicates, reported int
+	}{
+		"an image, and no record is left": {quirks{listsNothing: true}, true, 10, 0, 0},
+		"no lookups, no record is left":   {quirks{deniesRead: true}, false, 10, 20, 20},
+		"no lookups, recent records":      {quirks{deniesRead: true}, false, 20, 20, 20},
+	} {
+		runInBubble(t, name, func(t *testing.T) {
+			s := newScenario(t, false)
+			s.broker.quirks = c.quirks
+			s.setUplink(false)
+			s.boot()
+			for range 3 {
+				s.publish(10)
+			}
+			s.stepImage()
+			s.setUplink(true)
+			s.sleep(MaxBackoff)
+			for s.deliver() > 0 {
+			}
+			s.endAll()
+			s.siteState.lazy = nil
+			if c.image {
+				s.siteState.durable = s.image.checkpoint
+			}
+			s.log.drop(10)
+			s.leadWithShortLog(c.logEnd)
+			s.finish(c.duplicates, c.reported)
+		})
 	}
 }

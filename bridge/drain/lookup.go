@@ -405,7 +405,9 @@ func (l *lookup) searchInDoubt(ctx context.Context, f *lookupResult, d doubtScop
 	f.UpstreamOffset = min(f.UpstreamOffset, l.end)
 	from := f.UpstreamOffset
 	if d.mayBeEarlier && !f.hasAcked() {
-		floor, _, err := l.scanFloor(ctx, max(f.Position, l.log.StartOffset()))
+		// Even a log that retention has emptied needs the scan: it may be short, and a later leader have more records.
+		next := min(max(f.Position, l.log.StartOffset()), l.log.EndOffset()-1)
+		floor, _, err := l.scanFloor(ctx, next)
 		if err != nil {
 			return err
 		}

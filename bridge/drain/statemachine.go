@@ -1424,6 +1424,9 @@ func (f *flow) omitRecords(after Cursor, counted Tallies) error {
 	f.mu.Lock()
 	from := f.from
 	drained := f.drained
+	if f.senders.unknownEnd > 0 { // a later leader may have more unknown records, beyond the fork
+		f.fork = f.fork.withUnknown(f.senders.unknownEnd)
+	}
 	f.mu.Unlock()
 	f.cursor = after
 	f.markSentDrained(before)
