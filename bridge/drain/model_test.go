@@ -12,6 +12,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/cryptotest"
 	"testing/synctest"
 	"time"
 
@@ -647,6 +648,7 @@ func TestMutants(t *testing.T) {
 // model runs one seed. Each seed gets its own synctest bubble, so that it always starts at the same time.
 func model(t *testing.T, seed int, m mutants) (s *simulation, err error) {
 	synctest.Test(t, func(t *testing.T) {
+		cryptotest.SetGlobalRandom(t, uint64(seed)) // a standalone gateway's record IDs are random, and affect the size of a batch
 		s = newSimulation(t, uint64(seed), m)
 		s.logf("plan %+v, broker %+v, producers expire after %s, order %d", s.plan, s.broker.quirks, s.broker.producerTTL, s.order)
 		if m == (mutants{}) { // a panic would abort the other seeds too
