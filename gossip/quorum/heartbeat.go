@@ -145,6 +145,9 @@ func (t *raftTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, r
 		return err
 	}
 	t.heartbeats.recordResponse(id, r.Term)
+	if resp.Term > r.Term {
+		return t.filter.onLaterTerm(string(id), resp.Term, r.LeaderCommitIndex)
+	}
 	return nil
 }
 

@@ -259,14 +259,38 @@ func (q *Quorum) leadsTooEarly() bool {
 
 // leadInNextGeneration makes a sole voter start another election, in a term that it has never seen.
 func (q *Quorum) leadInNextGeneration(ctx context.Context) error {
-	self := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(q.c.Name), Addr: []byte(q.trans.LocalAddr())}
-	// Raft has no API for setting its term, but it adopts a later term from a vote request.
-	vote := &raft.RequestVoteRequest{RPCHeader: self, Term: q.restored.firstTerm.Load() + q.restored.spread,
-		LastLogTerm: math.MaxUint64, LeadershipTransfer: true}
-	if err := q.trans.callLocal(ctx, vote); err != nil {
+	if err := q.adoptTerm(ctx, q.restored.firstTerm.Load()+q.restored.spread); err != nil {
 		return err
 	}
 	return q.trans.startElection(ctx)
+}
+
+// adoptTerm makes the local raft a follower in a later term. Raft has no API for that, but it adopts the term of a vote
+// request.
+func (q *Quorum) adoptTerm(ctx context.Context, term uint64) error {
+	self := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(q.c.Name), Addr: []byte(q.trans.LocalAddr())}
+	return q.trans.callLocal(ctx, &raft.RequestVoteRequest{RPCHeader: self, Term: term, LastLogTerm: math.MaxUint64, LeadershipTransfer: true})
+}
+
+// errNonvoterAhead hides a non-voter's later term from raft.
+var errNonvoterAhead = errors.New("this non-voter is in a later term")
+
+// onLaterTerm implements rpcFilter. Raft's leader steps down when a follower has a later term, but does not adopt it.
+// The next election reveals a voter's term. A non-voter is not asked, so it would depose every leader until the
+// elections have caught up with it, and it may be a whole generation ahead.
+//
+// The leader adopts that term once the non-voter has seen a commit index, which compareStaleLeader needs. Until then
+// it keeps leading, or it might never commit anything.
+func (q *Quorum) onLaterTerm(follower string, term, committed uint64) error {
+	switch {
+	case slices.Contains(voterNames(q.Servers()), follower):
+		return nil
+	case committed == 0:
+		return errNonvoterAhead
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), q.c.Profile.RPC)
+	defer cancel()
+	return q.adoptTerm(ctx, term)
 }
 
 // dueGeneration returns the cluster generation of the current raft term if the image has an older one, and 0

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -292,6 +293,37 @@ func TestEachStartBeginsAGeneration(t *testing.T) {
 					}
 					salts[img.Salt] = true
 				}
+			})
+		})
+	}
+}
+
+// A voter that begins a generation by itself, fails and is demoted, returns as a non-voter with a much later term. The
+// others must continue from there, even if they have just started and need a while for their first commit.
+func TestNonvoterIsGenerationsAhead(t *testing.T) {
+	for name, restarts := range map[string]bool{"running": false, "restarted": true} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				s := newFormedSite(t, "a", "b", "c", "d")
+				voters := []string{"a", "b", "c"}
+				s.await("d to be the only non-voter", func() bool { return slices.Equal(voterNames(s.nodes["d"].q.Servers()), voters) })
+				if restarts {
+					for _, name := range voters {
+						s.nodes[name].crash()
+					}
+				}
+				const generation = 3
+				if err := s.nodes["d"].q.adoptTerm(t.Context(), generation*termsPerGeneration); err != nil {
+					t.Fatal(err)
+				}
+				for _, name := range voters {
+					if old := s.nodes[name]; restarts {
+						s.boot(name, old.addr, old.dir)
+					}
+					s.nodes[name].flush.Store(int64(50 * time.Millisecond))
+				}
+				s.await("the new generation on d", func() bool { return s.nodes["d"].q.Image().Generation == generation })
+				s.propose("d", putStream("new"))
 			})
 		})
 	}
