@@ -88,10 +88,12 @@ func (b *blockingLog) Enabled(context.Context, slog.Level) bool { return true }
 // noFilter accepts all messages.
 type noFilter struct{}
 
-func (noFilter) mayVote(ballot) (bool, uint64)            { return true, 0 }
-func (noFilter) hasPassed(uint64) bool                    { return false }
-func (noFilter) onLaterTerm(string, uint64, uint64) error { return nil }
-func (noFilter) mayCampaign(uint64) (bool, uint64)        { return true, 0 }
+func (noFilter) mayVote(ballot) (bool, uint64)     { return true, 0 }
+func (noFilter) hasPassed(uint64) bool             { return false }
+func (noFilter) mayCampaign(uint64) (bool, uint64) { return true, 0 }
+func (noFilter) onLaterTerm(string, *raft.AppendEntriesRequest, *raft.AppendEntriesResponse) error {
+	return nil
+}
 func (noFilter) compareEntries(r *raft.AppendEntriesRequest) error {
 	for _, l := range r.Entries {
 		_ = l.Index // Quorum also reads the entries; this lets the race detector check that access

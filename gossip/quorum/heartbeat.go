@@ -146,7 +146,7 @@ func (t *raftTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, r
 	}
 	t.heartbeats.recordResponse(id, r.Term)
 	if resp.Term > r.Term {
-		return t.filter.onLaterTerm(string(id), resp.Term, r.LeaderCommitIndex)
+		return t.filter.onLaterTerm(string(id), r, resp)
 	}
 	return nil
 }

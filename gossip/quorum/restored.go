@@ -279,18 +279,20 @@ var errNonvoterAhead = errors.New("this non-voter is in a later term")
 // The next election reveals a voter's term. A non-voter is not asked, so it would depose every leader until the
 // elections have caught up with it, and it may be a whole generation ahead.
 //
-// The leader adopts that term once the non-voter has seen a commit index, which compareStaleLeader needs. Until then
-// it keeps leading, or it might never commit anything.
-func (q *Quorum) onLaterTerm(follower string, term, committed uint64) error {
+// The leader therefore adopts that term, but only once its commit index covers the non-voter's whole log. Until then,
+// compareStaleLeader may still find that the logs have diverged.
+func (q *Quorum) onLaterTerm(follower string, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	switch {
 	case slices.Contains(voterNames(q.Servers()), follower):
 		return nil
-	case committed == 0:
+	case req.LeaderCommitIndex == 0: // if it stepped down now, it might never commit anything
 		return errNonvoterAhead
+	case req.LeaderCommitIndex < resp.LastLog: // it steps down, and the next leader commits another entry
+		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), q.c.Profile.RPC)
 	defer cancel()
-	return q.adoptTerm(ctx, term)
+	return q.adoptTerm(ctx, resp.Term)
 }
 
 // dueGeneration returns the cluster generation of the current raft term if the image has an older one, and 0

@@ -329,6 +329,29 @@ func TestNonvoterIsGenerationsAhead(t *testing.T) {
 	}
 }
 
+// A pair's primary is restored from a copy that lacks several changes of its own term, and all later generations. It must
+// not adopt the standby's term before the standby has noticed that their logs differ.
+func TestStandbyIsAheadOfRestoredPrimary(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newFormedSite(t, "a", "b")
+		older := s.copyDir("a")
+		for i := range 8 {
+			s.propose("a", putStream(fmt.Sprint("newer-", i)))
+		}
+		for i := range 2 {
+			s.nodes["a"].crash()
+			s.boot("a", "a:9000", s.nodes["a"].dir)
+			s.propose("b", putStream(fmt.Sprint("newest-", i)))
+		}
+		s.restoreAll(map[string]string{"a": older, "b": s.nodes["b"].dir})
+		b := s.nodes["b"]
+		s.await("b to stop or follow", func() bool { return b.exited() || b.q.Image().Site != "" })
+		if !b.exited() || !errors.Is(b.err, ErrDiverged) {
+			t.Error("b was not told that its log has diverged")
+		}
+	})
+}
+
 // After its last cluster generation, a site continues with the remaining epochs.
 func TestLastGeneration(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

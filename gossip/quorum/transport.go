@@ -38,9 +38,9 @@ type rpcFilter interface {
 	follows(term uint64) bool
 	// hasPassed reports whether the local raft has moved on to a later term.
 	hasPassed(term uint64) bool
-	// onLaterTerm is called when a follower in a later term has rejected a request with the given commit index. If it
-	// returns an error, raft gets that instead of the response.
-	onLaterTerm(follower string, term, committed uint64) error
+	// onLaterTerm is called when a follower in a later term has rejected a request. If it returns an error, raft gets
+	// that instead of the response.
+	onLaterTerm(follower string, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error
 }
 
 // rpcsInFlight is 1 to disable raft's pipelining. With pipelining, raft 1.8 deadlocks if a follower rejects
