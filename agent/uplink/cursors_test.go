@@ -269,6 +269,28 @@ func TestSavedCursors(t *testing.T) {
 	}
 }
 
+// A gateway that has lost the quorum's file receives the site's history from the start. If it left the site at that moment
+// with an old cursor, it would lack the seed of its newest records, and send them under other IDs.
+func TestOlderImageKeepsSavedCursor(t *testing.T) {
+	store, p := newStore(t, vfstest.NewPowerCut(), 1), metadata.PartitionID{Stream: "s"}
+	const logEpoch = metadata.EpochGap
+	commitRecord(t, store, logEpoch)
+	store.State().Put(drain.StateKey(p), []byte("own"))
+	for _, step := range []struct {
+		epoch int32
+		want  string
+	}{{0, "own"}, {logEpoch - 1, "own"}, {logEpoch, "the site's"}} {
+		image := metadata.NewImage()
+		image.Members[1] = metadata.Member{ID: 1, Name: "a"}
+		image.Streams[p.Stream] = &metadata.StreamState{Partitions: []metadata.PartitionState{{LeaderEpoch: step.epoch, ISR: []metadata.NodeID{1}}}}
+		image.Drains[p] = metadata.Drain{LeaderEpoch: step.epoch, Cursor: []byte("the site's")}
+		save(t, store, image)
+		if got := string(store.State().Get(drain.StateKey(p))); got != step.want {
+			t.Errorf("after an image of epoch %d: got cursor %q, want %q", step.epoch, got, step.want)
+		}
+	}
+}
+
 // The seed of a site's log is durable as soon as the gateway knows it, before the site has drained anything,
 // and again after the site is re-formed.
 func TestSavedSeed(t *testing.T) {
@@ -325,15 +347,26 @@ func openStore(t *testing.T, disk *vfstest.PowerCut) *segstore.Store {
 // newStore returns a store with the stream "s", whose first partition has a record.
 func newStore(t *testing.T, disk *vfstest.PowerCut, partitions int32) *segstore.Store {
 	t.Helper()
-	store, c, b := openStore(t, disk), metadata.DefaultStreamConfig("s"), batch.NewBuilder(metadata.CodecNone)
+	store, c := openStore(t, disk), metadata.DefaultStreamConfig("s")
 	c.Partitions = partitions
+	if err := store.PutStream(c); err != nil {
+		t.Fatal(err)
+	}
+	commitRecord(t, store, 0)
+	return store
+}
+
+// commitRecord adds a record to the first partition of the stream "s".
+func commitRecord(t *testing.T, store *segstore.Store, epoch int32) {
+	t.Helper()
+	stamp := func(*batch.Header, int64) (int32, error) { return epoch, nil }
+	b := batch.NewBuilder(metadata.CodecNone)
 	_, appendErr := b.Append(&batch.Record{Value: []byte("v")})
 	one, err := b.AppendTo(nil, batch.NoProducer)
-	if err = errors.Join(appendErr, err, store.PutStream(c)); err == nil {
-		_, err = store.Commit(segstore.Entry{Log: store.Log(metadata.PartitionID{Stream: "s"}), Batch: one})
+	if err = errors.Join(appendErr, err); err == nil {
+		_, err = store.Commit(segstore.Entry{Log: store.Log(metadata.PartitionID{Stream: "s"}), Batch: one, Admit: stamp})
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	return store
 }

@@ -31,6 +31,9 @@ func SaveCursors(store *segstore.Store, gateway string, before, image *metadata.
 		if saved && isUnchanged(before, image, p) {
 			continue
 		}
+		if saved && partition.LeaderEpoch < log.LastEpoch() {
+			continue // a gateway with a new quorum file receives the site's history, whose cursors lack later seeds
+		}
 		adopted := metadata.IsAdopted(p.Stream) // it gets no new records, so it needs no seed
 		mayHaveDiverged := !partition.InISR(self.ID) && drained.LeaderEpoch > log.LastEpoch()
 		if adopted {
