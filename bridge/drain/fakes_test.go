@@ -285,6 +285,8 @@ func (s *fakeSink) Open(ctx context.Context, _ metadata.PartitionID, c *Cursor, 
 	if next := *c; err == nil && s.at > 0 {
 		if !next.IsOpened() {
 			next.Begin(time.Now(), up.Target, 0)
+		} else if next.Target.Cluster != up.Target.Cluster {
+			next.MoveTo(time.Now(), up.Target, 0)
 		}
 		s.listed, s.at = []ProducerState{{ID: next.Producer, LastSequence: next.Sequence(s.at - 1)}}, 0
 	}

@@ -140,6 +140,9 @@ func (f *flow) noteDestination(traits Traits, before Cursor) {
 	logEnd := f.log.EndOffset()
 	d := status.Destination{Cluster: target.Cluster, Topic: target.Topic, From: min(f.position(), before.Position),
 		WithoutIDs: f.idsFor(&traits) == nil, LiveFirst: !f.isStrict()}
+	if before.IsOpened() && before.Target.Cluster != target.Cluster {
+		d.From = f.cursor.Position // another copy of the log may have sent the records before it to the previous cluster
+	}
 	f.mu.Lock()
 	hasChanged := f.ledger.use(d, f.cursor.Position, logEnd)
 	f.mu.Unlock()

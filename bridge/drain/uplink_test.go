@@ -183,3 +183,24 @@ func TestLastBatchBeforeAnOutageCountsAsDrained(t *testing.T) {
 		}
 	})
 }
+
+// A copy of the log has continued in a new cluster, from a later position than this cursor's. The ledger must not expect
+// the records in between there: they may have gone to the previous cluster.
+func TestNewClusterIsExpectedToHaveOnlyWhatIsSentThere(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		td := startDrain(t, newFakeLog(t, 0, 1), nil)
+		td.respondAll()
+		restore := td.sink.replaceCluster()
+		td.sink.reconnect()
+		time.Sleep(2 * uplinkInterval)
+		td.log.grow(t, 3)
+		const found = 30
+		td.sink.setPosition(found)
+		restore()
+		wantBases(t, "in the new cluster", td.respondAll(), found)
+		all := td.state.checkpoint(t).Ledger.Destinations
+		if len(all) != 2 || all[1].From != found {
+			t.Errorf("the destinations are %+v, want a second one from offset %d", all, found)
+		}
+	})
+}
