@@ -245,8 +245,8 @@ func (br *broker) markUntraceable() {
 }
 
 // markForgotten runs at each lookup. A broker that has forgotten a producer early, and lists one with an older record, seems
-// to prove that the former never sent anything. A restored image may then resend the part of its backlog that the broker
-// has, from that producer's records on (upstream-forgot-producer).
+// to prove that the forgotten one never sent anything. A restored image may then resend the part of its backlog that the
+// broker has, from that producer's records on (upstream-forgot-producer).
 func (br *broker) markForgotten() {
 	oldestListed := int64(math.MaxInt64)
 	for _, p := range br.ids {
