@@ -338,11 +338,12 @@ func (l *lookup) isDeletedByRetention(ctx context.Context, r *flowState) (bool, 
 
 // hasRecordAt reports whether the stored record at offset could be the one at upstreamOffset, judging by
 // content. Some brokers serve batches without producer IDs, so this is the only way to tell whether another
-// producer's record has taken its place.
+// producer's record has taken its place. A damaged record proves nothing, so it does not match.
 func (l *lookup) hasRecordAt(ctx context.Context, offset, upstreamOffset int64) (bool, error) {
 	own, ok := l.recordAt(ctx, offset)
 	if !ok {
-		return !l.canList, ctx.Err()
+		isDamaged := l.log.StartOffset() <= offset && offset < l.log.EndOffset()
+		return !l.canList && !isDamaged, ctx.Err()
 	}
 	served, err := l.up.Reader.Record(ctx, upstreamOffset)
 	if errors.Is(err, ErrUnavailable) {

@@ -573,6 +573,29 @@ func TestUpstreamRestoredAtLimitedBroker(t *testing.T) {
 	}
 }
 
+// After a restore, a producer without an ID has refilled the partition. The gateway can't compare that record with its
+// own, which is damaged on disk, so it has no proof that the broker still has its records.
+func TestUpstreamRestoredWhileLastRecordIsDamaged(t *testing.T) {
+	for _, q := range []quirks{{}, {listsNothing: true}, {cannotList: true}, {cannotList: true, dropsIDs: true}} {
+		for _, onReplica := range []bool{true, false} {
+			forEachTopology(t, fmt.Sprintf("%+v, on a replica: %t", q, onReplica), func(t *testing.T, s scenario) {
+				s.broker.quirks = q
+				s.boot()
+				restore := s.backup()
+				s.drain(10)
+				s.drain(10)
+				s.log.batches[1].lost, s.log.batches[1].onReplica = true, onReplica
+				restore()
+				s.othersWrite(1)
+				s.publish(10)
+				if err := errors.Join(s.drainRemaining(), s.check()); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+	}
+}
+
 // A broker without DescribeProducers still checks the sequence numbers of recent records, so a restart is not
 // worth a long scan.
 func TestRecentRecordsGetShortScan(t *testing.T) {
