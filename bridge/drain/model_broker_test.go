@@ -70,6 +70,7 @@ type brokerBatch struct {
 	id        int64      // producer ID; -1 if there is none
 	first     int32      // first sequence number
 	records   []recordID // nil for a batch from another site
+	origin    origin     // zero for a batch from another site
 	base, end int64      // its offsets
 	bytes     int
 	timestamp int64 // the highest one
@@ -120,7 +121,7 @@ func (br *broker) produce(id int64, r *request) (int64, error) {
 		br.busy--
 		return -1, &Error{Kind: Retry, Reason: "NOT_ENOUGH_REPLICAS", Err: errors.New("too few replicas")}
 	}
-	a := brokerBatch{id: id, first: r.sequence, bytes: len(r.b) + br.inflation, timestamp: h.MaxTimestamp}
+	a := brokerBatch{id: id, first: r.sequence, origin: r.origin, bytes: len(r.b) + br.inflation, timestamp: h.MaxTimestamp}
 	if a.records, err = br.check(r.b, &h); err != nil {
 		return -1, err
 	}

@@ -20,6 +20,7 @@ import (
 type modelSink struct {
 	c              *broker
 	number         int // the gateway's number
+	origin         origin
 	log            Log
 	topic          int
 	dead           bool
@@ -186,6 +187,7 @@ type request struct {
 	b              []byte
 	next           int64 // the offset after the batch
 	sequence       int32
+	origin         origin
 	sent           time.Time
 	done           func(int64, error)
 	reached        bool // the broker has handled it
@@ -220,7 +222,7 @@ func (m *modelSender) Send(b []byte, h *batch.Header, sequence int32, done func(
 	if m.gateway.mutants == (mutants{}) {
 		m.c.checkIDs(b, m.gateway)
 	}
-	r := &request{b: b, next: h.NextOffset(), sequence: sequence, done: done}
+	r := &request{b: b, next: h.NextOffset(), sequence: sequence, origin: m.gateway.origin, done: done}
 	switch {
 	case m.broken || m.gateway.dead || m.hasLostLease():
 		m.held = append(m.held, r)

@@ -47,9 +47,10 @@ type simulation struct {
 	broker    *broker
 	siteState *siteState
 	gateways  []*simGateway // running gateways; the last one drains, and the others have not noticed that it took over
-	image     image         // an older image of the disk; see stepImage
-	seed      int64         // [ProducerSession.Seed] of the site's log
-	number    uint64        // the random seed of the test
+	disk      *diskCopy
+	image     image  // an older image of the disk; see stepImage
+	seed      int64  // [ProducerSession.Seed] of the site's log
+	number    uint64 // the random seed of the test
 
 	order   Order
 	topic   int           // for gateways started from now on; see broker.target
@@ -61,6 +62,7 @@ type simulation struct {
 	traceMu    sync.Mutex
 	trace      uint64            // sum of the hashes of all steps, lookups and requests, with their times; those of one instant have no order
 	reported   map[recordID]bool // records that a gateway has reported as possible duplicates
+	rolledBack map[recordID]bool // see markRolledBack
 	duplicates int               // number of records that have arrived more than once
 	unknown    []Range           // the reports with DoubtUnknown
 }
@@ -290,6 +292,7 @@ func (s *simulation) startWithLimit(limit int64) {
 	s.started++
 	n := &simGateway{w: s, sink: &modelSink{c: s.broker, leases: lease.NewLeases(), number: s.started, topic: s.topic, window: s.plan.window, mutants: s.mutants}, view: s.log.view(limit), done: make(chan struct{})}
 	n.sink.log = n.view
+	n.sink.origin = origin{s.disk, s.order}
 	n.view.hidesEnd = s.mutants.earlySplit
 	cfg := Config{Sink: n.sink, State: n, DLQ: n, AddsIDs: true, Order: s.order, Logger: slog.New(slog.DiscardHandler), CutOff: n.isFenced, OnPossibleDuplicates: n.onPossibleDuplicates}
 	if modelLog {
@@ -314,8 +317,9 @@ func (s *simulation) startWithLimit(limit int64) {
 	if err := n.drainer.Add(n.view, session); err != nil {
 		s.t.Fatalf("seed %d: starting a gateway: %v", s.number, err)
 	}
+	r := n.drainer.partitions[testPartition].checkpoint()
+	s.disk.wasFull = s.disk.wasFull || len(r.Older) >= maxRanges
 	if modelLog {
-		r := n.drainer.partitions[testPartition].checkpoint()
 		for _, f := range append(r.ranges(), r.Live) {
 			fmt.Fprintf(s, "   g%d, epoch %d: range %d to %d at %d, base %d, epoch %d, seed %x, fresh %t\n", s.started, session.Epoch, f.From, f.End, f.Position, f.Base, f.LogEpoch, f.Seed, f.Fresh)
 		}
@@ -435,6 +439,7 @@ func (s *simulation) check() error {
 	if len(s.broker.violations) > 0 {
 		return errors.New(s.broker.violations[0])
 	}
+	s.markRolledBack()
 	seen := map[recordID]int{}
 	last := map[int64]int64{}
 	for _, a := range s.broker.log {
@@ -478,7 +483,9 @@ func (s *simulation) check() error {
 }
 
 // mayRepeat reports whether a record is allowed to arrive twice.
-func (s *simulation) mayRepeat(r recordID) bool { return s.reported[r] || s.broker.forgotten[r] }
+func (s *simulation) mayRepeat(r recordID) bool {
+	return s.reported[r] || s.broker.forgotten[r] || s.rolledBack[r]
+}
 
 // hasLossAmongSkipped reports whether a broker that hides its log end has lost records of a range in which a filter
 // has skipped others. The drain then can't tell which ones it has lost (skipped in docs/reference/upstream.md).
@@ -568,9 +575,10 @@ func TestListedBatchIsLostAfterNewerRange(t *testing.T) {
 	}
 }
 
-// These runs reach exceptions that few seeds do: see broker.markForgotten and simulation.hasLossAmongSkipped.
+// These runs reach exceptions that few seeds do: see broker.markForgotten, simulation.hasLossAmongSkipped and
+// simulation.markRolledBack.
 func TestRareExceptions(t *testing.T) {
-	for _, seed := range []int{461738925, 461729969} {
+	for _, seed := range []int{461738925, 461729969, 461782467, 2023813, 2055292} {
 		if _, err := model(t, seed, mutants{}); err != nil {
 			t.Errorf("seed %d: %v", seed, err)
 		}

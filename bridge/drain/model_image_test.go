@@ -1,0 +1,62 @@
+package drain
+
+import "slices"
+
+// origin describes the gateway that sent a batch.
+type origin struct {
+	disk  *diskCopy
+	order Order
+}
+
+// diskCopy describes the life of a disk until it is restored from an image.
+type diskCopy struct {
+	wasFull bool // its checkpoint has had maxRanges undrained ranges, beyond which they are merged
+}
+
+// markRolledBack notes the records that a restored image has sent again because it could not recognize the original's
+// batch (cases 1 and 2 of disk-rolled-back in docs/reference/failures.md). The caller holds s.broker.mu.
+func (s *simulation) markRolledBack() {
+	s.rolledBack = map[recordID]bool{}
+	previous := map[recordID]brokerBatch{}
+	for _, again := range s.broker.log {
+		for _, r := range again.records {
+			original, isRepeat := previous[r]
+			previous[r] = again
+			if excused, isKnown := s.rolledBack[r]; !isRepeat || (isKnown && !excused) {
+				continue
+			}
+			isFromImage := again.origin.disk != original.origin.disk
+			s.rolledBack[r] = isFromImage && (s.areNumberedDifferently(original, again) || s.hasOvertaken(original, again))
+		}
+	}
+}
+
+// areNumberedDifferently reports whether the flows of two batches start at different offsets because one of the disks
+// has dropped records or merged ranges.
+func (s *simulation) areNumberedDifferently(original, again brokerBatch) bool {
+	if original.flowStart() == again.flowStart() {
+		return false
+	}
+	later := max(original.flowStart(), again.flowStart())
+	for r := range s.missing {
+		if r.offset == later-1 && s.broker.poison[r] == "" { // all copies omit the same rejected records
+			return true
+		}
+	}
+	return original.origin.disk.wasFull || again.origin.disk.wasFull
+}
+
+// hasOvertaken reports whether the original sent its batch ahead of an older flow, which the image then continued. In
+// strict order, the image concludes from that flow that no later one was sent.
+func (s *simulation) hasOvertaken(original, again brokerBatch) bool {
+	if original.origin.order != OrderLiveFirst {
+		return false
+	}
+	return slices.ContainsFunc(s.broker.log, func(older brokerBatch) bool {
+		isBetween := original.base < older.base && older.base < again.base
+		return isBetween && older.origin == origin{again.origin.disk, OrderStrict} && older.flowStart() < again.flowStart()
+	})
+}
+
+// flowStart returns the offset of sequence number 0, provided that no filter has skipped records.
+func (a brokerBatch) flowStart() int64 { return a.records[0].offset - int64(a.first) }
