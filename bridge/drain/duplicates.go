@@ -88,7 +88,7 @@ func AddPossibleDuplicates(state State, u status.InDoubtRange) error {
 // duplicateRange is a part of the log that may have reached the upstream under different producer IDs or sequence
 // numbers, because another gateway may be sending an orphaned log's records or a fork hides them (see
 // fork.hidesSentRecords). The upstream can't deduplicate such records, and failing to find them there proves
-// nothing.
+// nothing. The range is empty as long as no leader has had any of the hidden records.
 type duplicateRange struct {
 	From  int64              `msgpack:"from"`
 	To    int64              `msgpack:"to"`
@@ -128,9 +128,9 @@ func (a *attempt) reportDuplicateRange(first, next int64) {
 	if d == nil || a.hasReported {
 		return
 	}
-	if first < d.To && d.From < next {
+	if from := max(first, d.From); from < min(next, d.To) {
 		a.hasReported = true
-		a.reportDuplicates(max(first, d.From), d.To, d.Doubt)
+		a.reportDuplicates(from, d.To, d.Doubt)
 	}
 }
 

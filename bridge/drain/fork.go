@@ -90,11 +90,15 @@ func (c *checkpoint) undoSession(log Log) {
 		rest := k.Flows[0] // log may contain only part of it
 		end = max(cmp.Or(rest.End, earlier), rest.Position)
 	}
-	if end > k.At && k.hidesSentRecords(u.ranges()) {
-		u.Duplicates = u.Duplicates.with(&duplicateRange{From: k.At, To: end, Doubt: DoubtUnknown})
+	if k.hidesSentRecords(u.ranges()) {
+		u.Duplicates = u.Duplicates.with(&duplicateRange{From: k.At, To: max(end, k.At), Doubt: DoubtUnknown})
 	}
 	flows := k.join(u.ranges(), c.Live.Target)
 	u.Live = flows[len(flows)-1]
+	if d := u.Duplicates; d != nil && d.To >= k.At && d.To > u.Live.From {
+		// The range was set by a leader that had only part of this flow, too.
+		u.Duplicates = d.with(&duplicateRange{From: d.From, To: earlier, Doubt: d.Doubt})
+	}
 	u.Older = nil
 	u.Drained = nil
 	if shorter && u.Live.LogEpoch < 0 {

@@ -2,6 +2,7 @@ package drain
 
 import (
 	"maps"
+	"fmt"
 	"reflect"
 	"slices"
 	"testing"
@@ -140,7 +141,7 @@ func TestUnknownRecordsBeyondFork(t *testing.T) {
 // The stored cursor lags, so batches in doubt may extend beyond the end of a short log although the cursor does not.
 func TestForkHidesRecordsInDoubt(t *testing.T) {
 	whole := newFakeLog(t, 0, 6)
-	for batches, want := range map[int]*duplicateRange{6: {From: 40, To: 60, Doubt: DoubtUnknown}, 2: nil} {
+	for batches, want := range map[int]*duplicateRange{6: {From: 40, To: 60, Doubt: DoubtUnknown}, 2: {From: 40, To: 40, Doubt: DoubtUnknown}} {
 		r := newCheckpoint(0)
 		r.begin(ProducerSession{Seed: 7}, whole)
 		r.Live.Begin(time.Now(), Target{Topic: "t"}, 0)
@@ -264,6 +265,35 @@ func TestGapBeforeFork(t *testing.T) {
 			s.log.drop(10)
 			s.leadWithShortLog(c.logEnd)
 			s.finish(c.duplicates, c.reported)
+		})
+	}
+}
+
+// The upstream has all 40 records, which the stored cursor does not show. A leader with the first 20 can't find them, and
+// resends them. Whatever part of the log the next leaders have, none may resend a record without reporting it.
+func TestUnknownRecordsBeyondSeveralForks(t *testing.T) {
+	for _, logEnds := range [][]int64{{20}, {20, 0}, {20, 10}, {20, 20}, {20, 30}, {20, 10, 30}, {20, 30, 10}} {
+		runInBubble(t, fmt.Sprint(logEnds), func(t *testing.T) {
+			s := newScenario(t, false)
+			s.setUplink(false)
+			s.boot()
+			for range 4 {
+				s.publish(10)
+			}
+			s.setUplink(true)
+			s.sleep(MaxBackoff)
+			s.othersWrite(beyondBudget)
+			for s.deliver() > 0 {
+			}
+			s.endAll()
+			s.siteState.lazy = nil
+			s.onBroker(func(br *broker) { clear(br.ids) })
+			for _, end := range logEnds {
+				s.leadWithShortLog(end)
+			}
+			s.boot()
+			s.publish(10)
+			s.finish(40, 40)
 		})
 	}
 }
