@@ -158,9 +158,17 @@ func localBacklog(d *api.Document) (sum api.Backlog) {
 	for _, p := range drainedPartitions(d) {
 		if p.drainedHere {
 			sum.Add(p.Backlog)
+			sum.Add(maybeAckedBacklog(&p.Partition))
 		}
 	}
 	return sum
+}
+
+// maybeAckedBacklog returns the undrained records above the high watermark that another leader may have acknowledged.
+func maybeAckedBacklog(p *api.Partition) api.Backlog {
+	first := max(p.HighWatermark, p.Cursor)
+	end := min(p.HighWatermark+p.MaybeAcked, p.EndOffset)
+	return api.Backlog{Records: max(0, end-first), AtMost: first < end}
 }
 
 // localSecondsLeft returns the seconds until this gateway has drained its backlog, or nil if that is unknown.
