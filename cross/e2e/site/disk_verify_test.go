@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"cistern/agent/api"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
@@ -168,9 +170,14 @@ func TestReadOnlyFileSystemLosesNothing(t *testing.T) {
 	s, d := startOnSmallDisk(t, "64MiB", "")
 	f := startFillingFleet(t, s, s.Gateways...)
 	awaitAcked(t, s, 1000)
+	g := s.Gateways[0]
+	// No flush may be in progress: see Abort. A process counts as stopped once all of its threads have.
+	must(t, g.Pause())
+	must(t, unix.Waitid(unix.P_PID, g.Process().PID(), new(unix.Siginfo), unix.WSTOPPED, nil))
 	must(t, d.Abort())
+	must(t, g.Resume())
 	awaitRejection(t, s)
-	s.Gateways[0].Kill()
+	g.Kill()
 	must(t, d.Reattach())
 	startAll(t, s, s.Gateways...)
 	awaitAcked(t, s, 1000)
