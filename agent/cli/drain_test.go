@@ -134,6 +134,7 @@ func TestLocalBacklogIncludesMaybeAcked(t *testing.T) {
 		p.Backlog = api.Backlog{}
 		p.EndOffset = 15
 		p.Cursor, p.HighWatermark, p.MaybeAcked = c.cursor, c.highWatermark, c.maybeAcked
+		includeMaybeAcked(d)
 		if got := localBacklog(d).Count(); got != c.want {
 			t.Errorf("%s: got a backlog of %s, want %s", name, got, c.want)
 		}
