@@ -1,8 +1,8 @@
 package drain
 
 import (
-	"maps"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"testing"

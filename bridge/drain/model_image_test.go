@@ -4,13 +4,17 @@ import "slices"
 
 // origin describes the gateway that sent a batch.
 type origin struct {
-	disk  *diskCopy
+	disk  int64 // simulation.seed, which changes when an image is restored
 	order Order
 }
 
-// diskCopy describes the life of a disk until it is restored from an image.
-type diskCopy struct {
-	wasFull bool // its checkpoint has had maxRanges undrained ranges, beyond which they are merged
+// noteMergedRanges notes the undrained ranges that span several producer sessions because the checkpoint is full.
+func (s *simulation) noteMergedRanges(r *checkpoint, log Log) {
+	for _, f := range r.Older {
+		if _, earlier := log.EndOffsetForEpoch(f.LogEpoch - 1); earlier > f.From && len(r.Older) >= maxRanges {
+			s.mergedAt = append(s.mergedAt, f.From)
+		}
+	}
 }
 
 // markRolledBack notes the records that a restored image has sent again because it could not recognize the original's
@@ -31,19 +35,18 @@ func (s *simulation) markRolledBack() {
 	}
 }
 
-// areNumberedDifferently reports whether the flows of two batches start at different offsets because one of the disks
-// has dropped records or merged ranges.
+// areNumberedDifferently reports whether the flows of two batches start at different offsets because the original
+// has dropped records, or ranges were merged.
 func (s *simulation) areNumberedDifferently(original, again brokerBatch) bool {
 	if original.flowStart() == again.flowStart() {
 		return false
 	}
-	later := max(original.flowStart(), again.flowStart())
 	for r := range s.missing {
-		if r.offset == later-1 && s.broker.poison[r] == "" { // all copies omit the same rejected records
+		if r.offset == original.flowStart()-1 && s.broker.poison[r] == "" { // all copies omit the same rejected records
 			return true
 		}
 	}
-	return original.origin.disk.wasFull || again.origin.disk.wasFull
+	return slices.Contains(s.mergedAt, min(original.flowStart(), again.flowStart()))
 }
 
 // hasOvertaken reports whether the original sent its batch ahead of an older flow, which the image then continued. In

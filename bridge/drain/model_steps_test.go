@@ -21,7 +21,7 @@ const modelSteps = 60
 
 func newSimulation(t *testing.T, seed uint64, m mutants) *simulation {
 	rng := rand.New(rand.NewPCG(seed, 4))
-	w := &simulation{t: t, number: seed, rng: rng, mutants: m, log: &siteLog{}, siteState: &siteState{}, disk: &diskCopy{}, seed: 1,
+	w := &simulation{t: t, number: seed, rng: rng, mutants: m, log: &siteLog{}, siteState: &siteState{}, seed: 1,
 		missing: map[recordID]bool{}, reported: map[recordID]bool{}}
 	w.broker = &broker{logf: w.logf, ids: map[int64]*producer{}, poison: map[recordID]string{}, producerTTL: 24 * time.Hour,
 		searchFrom: map[int64]int64{}, untraceable: map[recordID]bool{}, lost: map[recordID]bool{}, forgotten: map[recordID]bool{},
@@ -641,7 +641,6 @@ func (s *simulation) stepRestoreImage() {
 		s.broker.imageBacklog = backlog
 		s.broker.mu.Unlock()
 	}
-	s.disk = &diskCopy{}
 	s.order = i.order
 	s.seed++  // the site starts a new cluster generation
 	s.start() // before new records are stored

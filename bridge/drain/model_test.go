@@ -47,10 +47,10 @@ type simulation struct {
 	broker    *broker
 	siteState *siteState
 	gateways  []*simGateway // running gateways; the last one drains, and the others have not noticed that it took over
-	disk      *diskCopy
-	image     image  // an older image of the disk; see stepImage
-	seed      int64  // [ProducerSession.Seed] of the site's log
-	number    uint64 // the random seed of the test
+	mergedAt  []int64       // see noteMergedRanges
+	image     image         // an older image of the disk; see stepImage
+	seed      int64         // [ProducerSession.Seed] of the site's log
+	number    uint64        // the random seed of the test
 
 	order   Order
 	topic   int           // for gateways started from now on; see broker.target
@@ -292,7 +292,7 @@ func (s *simulation) startWithLimit(limit int64) {
 	s.started++
 	n := &simGateway{w: s, sink: &modelSink{c: s.broker, leases: lease.NewLeases(), number: s.started, topic: s.topic, window: s.plan.window, mutants: s.mutants}, view: s.log.view(limit), done: make(chan struct{})}
 	n.sink.log = n.view
-	n.sink.origin = origin{s.disk, s.order}
+	n.sink.origin = origin{s.seed, s.order}
 	n.view.hidesEnd = s.mutants.earlySplit
 	cfg := Config{Sink: n.sink, State: n, DLQ: n, AddsIDs: true, Order: s.order, Logger: slog.New(slog.DiscardHandler), CutOff: n.isFenced, OnPossibleDuplicates: n.onPossibleDuplicates}
 	if modelLog {
@@ -318,7 +318,7 @@ func (s *simulation) startWithLimit(limit int64) {
 		s.t.Fatalf("seed %d: starting a gateway: %v", s.number, err)
 	}
 	r := n.drainer.partitions[testPartition].checkpoint()
-	s.disk.wasFull = s.disk.wasFull || len(r.Older) >= maxRanges
+	s.noteMergedRanges(r, n.view)
 	if modelLog {
 		for _, f := range append(r.ranges(), r.Live) {
 			fmt.Fprintf(s, "   g%d, epoch %d: range %d to %d at %d, base %d, epoch %d, seed %x, fresh %t\n", s.started, session.Epoch, f.From, f.End, f.Position, f.Base, f.LogEpoch, f.Seed, f.Fresh)
