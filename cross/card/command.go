@@ -83,7 +83,7 @@ func (c *command) openSite() (err error) {
 	if rest, err := filepath.Rel(c.options.drive, dir); err == nil && filepath.IsLocal(rest) {
 		return fmt.Errorf("the site's directory %s has secrets that must not stay on the card: pass another --site", dir)
 	}
-	errOtherSite := fmt.Errorf("this card is the gateway %s of another site than %s: pass that site's directory with --site. "+
+	errOtherSite := fmt.Errorf("this card is the gateway %s of another site than %s: pass that site's directory with --site, or flash the card again. "+
 		"If you have only rotated the site key, delete cistern.json from the card, and add --name %[1]s", c.drive.Identity.Gateway, dir)
 	if !isSiteDir(dir) {
 		if c.wasPrepared() {
@@ -109,6 +109,10 @@ func (c *command) createSite() error {
 	dir := c.options.site
 	if c.brokers == nil {
 		return fmt.Errorf("%s has no site yet: add Kafka's address, such as kafka.example.com:9092, or pass your site's directory with --site", dir)
+	}
+	if c.name != "" && !c.first { // it may be a replacement, made on another computer
+		return fmt.Errorf("%s has no site yet. If this card is for an existing site, pass that site's directory with --site; "+
+			"to start a new site with %s, add --first", dir, c.name)
 	}
 	operatorKey, err := createSiteDir(dir, c.brokers)
 	if err != nil {

@@ -128,6 +128,13 @@ func TestOnlyTheFirstCardStartsTheSite(t *testing.T) {
 	w.run("gateway-1", false, spare) // the operator takes it back
 }
 
+// A replacement is made on another computer, or with a mistyped --site.
+func TestReplacementNeedsTheSiteDirectory(t *testing.T) {
+	w := newWorkstation(t)
+	w.reject("pass that site's directory", flash(t, ""), kafka, "--name=pi-1")
+	w.run("pi-1", true, flash(t, ""), kafka, "--name=pi-1", "--first")
+}
+
 // A card that failed does not use up the site's first card, or a name.
 func TestFailedCardLeavesNoTrace(t *testing.T) {
 	w := newWorkstation(t)
@@ -193,9 +200,9 @@ func TestKafkaAddress(t *testing.T) {
 	w.reject("add Kafka's address", drive)
 	w.reject(`addresses look like "kafka.example.com:9092"`, drive, "kafka.example.com")
 	w.reject("would be the gateway itself", drive, "localhost:9092")
-	w.run("typo", true, drive, "typo:9092", "--name=typo")
-	w.run("gateway-1", true, drive, kafka+",10.0.0.5:9092", "--name=gateway-1")
-	if text := readFiles(t, drive)["cistern/site/cistern.toml"]; strings.Contains(text, "typo") || !strings.Contains(text, "10.0.0.5:9092") {
+	w.run("typo", true, drive, "typo:9092", "--name=typo", "--first")
+	w.run("gateway-1", true, drive, kafka+", 10.0.0.5:9092", "--name=gateway-1")
+	if text := readFiles(t, drive)["cistern/site/cistern.toml"]; strings.Contains(text, "typo") || !strings.Contains(text, `"10.0.0.5:9092"`) {
 		t.Errorf("got the config\n%swant the corrected address", text)
 	}
 	w.reject("for another site, pass another --site", flash(t, ""), "other:9092")

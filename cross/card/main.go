@@ -51,7 +51,7 @@ func parseOptions(args []string, out io.Writer) (o options, err error) {
 	flags := flag.NewFlagSet("card", flag.ContinueOnError)
 	flags.StringVar(&o.site, "site", "~/cistern-site", "the site's `DIRECTORY`, which also names it")
 	flags.StringVar(&o.name, "name", "", "the `NAME` of a new gateway, or of the one that this card replaces")
-	flags.BoolVar(&o.first, "first", false, "start the site again, if no other card has its data")
+	flags.BoolVar(&o.first, "first", false, "start the site with this card, if no other card has its data")
 	flags.BoolVar(&o.downgrade, "downgrade", false, "install this version even if the gateway has a newer one")
 	flags.SetOutput(out)
 	flags.Usage = func() {
@@ -73,7 +73,7 @@ func parseOptions(args []string, out io.Writer) (o options, err error) {
 		return o, errors.New("want a DRIVE and a KAFKA address")
 	}
 	if len(operands) == 2 {
-		o.brokers = strings.Split(operands[1], ",")
+		o.brokers = strings.Split(strings.ReplaceAll(operands[1], ", ", ","), ",")
 	}
 	if o.drive, err = absolute(operands[0]); err != nil {
 		return o, err

@@ -25,7 +25,7 @@ func (c *command) printSummary(conf *config.Config) {
 		c.printf("Warning: the card seems to have booted without Cistern, and may ignore the new files. If so, run on it:\n")
 		c.printf("    sudo sh /boot/firmware/cistern/setup\n")
 	}
-	c.printf("Eject it, and boot the Pi from it. Until then, anyone with the card can read the site's keys.\n")
+	c.printf("Eject it, and boot the Pi from it. Anyone with the card can read the site's keys.\n")
 	user, password := c.site.deviceLogin(conf)
 	if port := plainMQTTPort(conf); port != "" {
 		c.printf("\nPublish a reading:\n    mosquitto_pub -h %s -p %s -u %s -P %s -q 1 -t plant/temp -m 21.5\n", host, port, user, password)
@@ -50,6 +50,9 @@ func (c *command) printRole() {
 		c.printf("It will NOT work yet: it waits for a site, and knows no other gateway. If it replaces the only\ngateway, repeat this command with --first.\n")
 	default:
 		c.printf("It joins the site as soon as it finds %s, and serves no devices before that.\n", human.Names(others))
+		if len(others) == 1 {
+			c.printf("Automatic failover needs a third card. To replace the primary of two, see docs/guides/replace.md.\n")
+		}
 		c.printf("If no other card has the site's data any more, repeat this command with --first.\n")
 	}
 }

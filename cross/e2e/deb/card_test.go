@@ -21,7 +21,7 @@ func TestCard(t *testing.T) {
 	deb := debFile(t, older, "amd64")
 	d := newWorkstation(t)
 	c := newContainer(d, 1)
-	c.card(deb, "--name=gateway-1")
+	c.card(deb, "--name=gateway-1", "--first")
 	putFiles(t, d.site, staticAddress(c.ip))
 	putFiles(t, d.site, map[string]string{"wifi.nmconnection": "[connection]\nid=plant\ntype=wifi\n[wifi]\nssid=plant\n"})
 	checkContains(t, "card", c.card(deb), []string{"mosquitto_pub -h " + c.ip})
