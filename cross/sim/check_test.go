@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"cistern/cross/internal/guarantees"
@@ -32,9 +33,10 @@ type checker struct {
 	written       map[offsetEpoch]int64 // uid of the batch at an offset and epoch, committed or not
 	writer        map[int32]origin      // by epoch
 
-	unclean      bool  // an unclean election has happened, and its leader has not taken over yet
-	uncleanEpoch int32 // epoch of the last unclean leader that took over
-	lostOffsets  int64 // number of committed offsets lost in unclean elections
+	unclean      bool              // an unclean election has happened, and its leader has not taken over yet
+	uncleanEpoch int32             // epoch of the last unclean leader that took over
+	lostOffsets  int64             // number of committed offsets lost in unclean elections
+	lostAt       map[int64][]int64 // where each batch was until an unclean election, by uid; a late response still has that offset
 
 	// These fields are used if logs may diverge. See recordDivergence.
 	diverged  bool
@@ -60,7 +62,7 @@ type offsetEpoch struct {
 func newChecker(s *Simulation) *checker {
 	return &checker{s: s, offsets: map[int64]int64{}, everCommitted: map[int64]bool{}, origins: map[int64]origin{}, acked: map[int64]bool{},
 		orphaned: map[int64]bool{}, mustExist: map[int64]bool{}, excused: map[int64]guarantees.Exception{},
-		last: map[origin]int64{}, written: map[offsetEpoch]int64{}, writer: map[int32]origin{}}
+		last: map[origin]int64{}, written: map[offsetEpoch]int64{}, writer: map[int32]origin{}, lostAt: map[int64][]int64{}}
 }
 
 func (c *checker) batchPublished(uid int64, by origin) { c.origins[uid] = by }
@@ -76,7 +78,7 @@ func (c *checker) batchResponded(g *gateway, it *forward.Item) {
 	c.s.recordServed(uid)
 	at, committed := c.offsets[uid]
 	switch {
-	case committed && it.Offset >= 0 && at != it.Offset:
+	case committed && it.Offset >= 0 && at != it.Offset && !slices.Contains(c.lostAt[uid], it.Offset):
 		c.s.violate("D", "batch %d was acknowledged at offset %d, but is at %d", uid, it.Offset, at)
 	case committed || c.everCommitted[uid]:
 		c.s.count("acknowledged batches")
@@ -225,6 +227,7 @@ func (c *checker) loseFrom(from int64) {
 	for o := from; o < int64(len(c.committed)); o++ {
 		if uid := c.committed[o].uid; c.offsets[uid] == o {
 			delete(c.offsets, uid)
+			c.lostAt[uid] = append(c.lostAt[uid], o)
 		}
 	}
 	c.lostOffsets += int64(len(c.committed)) - from
