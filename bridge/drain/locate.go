@@ -6,6 +6,7 @@ import (
 	"errors"
 	"math"
 	"slices"
+	"time"
 
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -17,6 +18,7 @@ import (
 // locate implements [OpenOptions.Locate]. If it returns an error, the cursor is unaffected by any lookup that did
 // not finish.
 func (f *flow) locate(ctx context.Context, up Upstream) error {
+	f.lookupAt = time.Now()
 	hasProducer := f.cursor.IsOpened() && !f.cursor.isUnnumbered()
 	if hasProducer && f.cursor.Target.isRedirectedTo(up.Target) && up.Reader != nil {
 		if err := f.leavePreviousTopic(ctx, up); err != nil || f.cursor.Position >= f.end {

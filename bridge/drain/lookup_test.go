@@ -910,3 +910,29 @@ func TestManyListedBatchesAreLost(t *testing.T) {
 		s.finish(0, 0)
 	})
 }
+
+// A new leader looks up its position, and then waits a day for the high watermark. Meanwhile the previous one sends the
+// backlog, and the broker forgets its producer. The records get new timestamps, so their age does not reveal that.
+func TestLookupOutlastsProducer(t *testing.T) {
+	for _, q := range []quirks{{}, {listsNothing: true}} { // it waits after the lookup, or within it
+		runInBubble(t, fmt.Sprintf("%+v", q), func(t *testing.T) {
+			s := newScenario(t, false)
+			s.broker.quirks = q
+			s.broker.brokerLimits.age, s.broker.brokerLimits.reported = time.Hour, true
+			s.boot()
+			s.drain(10)
+			s.publish(10)
+			previous := s.current()
+			previous.fence()
+			s.log.epoch++
+			s.startWithLimit(10)
+			s.deliver()
+			s.end(previous, true)
+			s.sleep(25 * time.Hour)
+			s.stepExpire()
+			s.current().view.limit(-1)
+			s.deliver()
+			s.finish(0, 0)
+		})
+	}
+}

@@ -49,7 +49,7 @@ func (a *ageTracker) isOld(latest int64, now time.Time) bool {
 func (a *attempt) checkSenderAge() (bool, error) {
 	aging := &a.aging
 	now := a.upstreamTime()
-	old := aging.isOld(a.ready.header.MaxTimestamp, now) || aging.isOld(a.ready.oldest, now)
+	old := aging.isOld(a.ready.header.MaxTimestamp, now) || aging.isOld(a.ready.oldest, now) || a.isLookupStale()
 	if old {
 		aging.lastOld = time.Now()
 	}
@@ -61,6 +61,15 @@ func (a *attempt) checkSenderAge() (bool, error) {
 	}
 	a.old = old
 	return false, errSenderAge
+}
+
+// isLookupStale reports whether the attempt's first batch has waited for so long, usually for the high watermark, that
+// the previous drainer may have sent its records since the lookup, and the upstream may have expired the producer again.
+// The records are old by then, but their timestamps don't show that if they are restamped.
+func (a *attempt) isLookupStale() bool {
+	expiry := a.aging.producerExpiry
+	mayHaveBeenSent := !a.hasAck && a.cursor.Producer == a.senders.predecessor && a.next < a.inheritedEnd
+	return mayHaveBeenSent && expiry > 0 && time.Since(a.lookupAt) > expiry
 }
 
 // mustCloseOldSender reports whether the flow has had no old records for OldLinger. It must then close the

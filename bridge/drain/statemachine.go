@@ -336,6 +336,7 @@ type flow struct {
 	sentAt      time.Time // when the last batch was sent
 	lateUntil   time.Time // requests that got no response may still arrive until this time
 	attemptAt   time.Time // when the current attempt started, which was before its lookup
+	lookupAt    time.Time // when the last lookup started
 	damagedAt   time.Time // when the flow last waited to reread damaged records
 	logged      string    // the reason that was logged last
 
