@@ -42,7 +42,9 @@ func (s *simulation) areNumberedDifferently(original, again brokerBatch) bool {
 		return false
 	}
 	for r := range s.missing {
-		if r.offset == original.flowStart()-1 && s.broker.poison[r] == "" { // all copies omit the same rejected records
+		// An image that reaches a rejected record omits it too, and derives the same ID. One that skips past it does not.
+		isRederived := s.broker.poison[r] != "" && again.flowStart() <= r.offset
+		if r.offset == original.flowStart()-1 && !isRederived {
 			return true
 		}
 	}

@@ -578,7 +578,7 @@ func TestListedBatchIsLostAfterNewerRange(t *testing.T) {
 // These runs reach exceptions that few seeds do: see broker.markForgotten, simulation.hasLossAmongSkipped and
 // simulation.markRolledBack.
 func TestRareExceptions(t *testing.T) {
-	for _, seed := range []int{461738925, 461729969, 461782467, 2023813, 2055292} {
+	for _, seed := range []int{461738925, 461729969, 461782467, 2023813, 2055292, 911581398} {
 		if _, err := model(t, seed, mutants{}); err != nil {
 			t.Errorf("seed %d: %v", seed, err)
 		}
