@@ -198,6 +198,10 @@ var oneAtATime = strings.NewReplacer(
 	"sock.send(publish1_packet)\n    sock.send(publish2_packet)", "sock.send(publish2_packet if second else publish1_packet)",
 	`mosq_test.expect_packet(sock, "publish2"`, `publish_helper(port, True); mosq_test.expect_packet(sock, "publish2"`)
 
+// awaitOffline makes a script publish only after the gateway has noticed that the subscriber is gone. MQTT defines no order
+// across connections, and a message that went to the old one must be resent with DUP, even if it has expired.
+var awaitOffline = strings.NewReplacer(" sock.close()", " mosq_test.go_offline(sock)")
+
 func TestMosquittoSuite(t *testing.T) {
 	from, gateway := suite(t, "mosquitto"), launcher(t, "")
 	root := t.TempDir()
@@ -209,6 +213,9 @@ func TestMosquittoSuite(t *testing.T) {
 
 	dir := filepath.Join(root, "test/broker")
 	patch(t, filepath.Join(dir, "02-subpub-recover-subscriptions.py"), oneAtATime.Replace)
+	for _, name := range []string{"02-subpub-qos1-message-expiry.py", "02-subpub-qos1-message-expiry-will.py", "05-clean-session-qos1.py"} {
+		patch(t, filepath.Join(dir, name), awaitOffline.Replace)
+	}
 	scripts, err := filepath.Glob(filepath.Join(dir, "[01]*.py"))
 	rigtest.Must(t, err)
 	run, configured, unused := 0, 0, maps.Clone(skipped)

@@ -81,3 +81,11 @@ def expect_packet(sock, name, expected):
         pass
     packet_matches(name, got, expected)
     raise TestError
+
+
+def go_offline(sock):
+    """Closes a connection, and returns once the server has noticed."""
+    sock.shutdown(socket.SHUT_WR)
+    while sock.recv(4096):
+        pass
+    sock.close()
