@@ -83,7 +83,8 @@ func (c *command) openSite() (err error) {
 	if rest, err := filepath.Rel(c.options.drive, dir); err == nil && filepath.IsLocal(rest) {
 		return fmt.Errorf("the site's directory %s has secrets that must not stay on the card: pass another --site", dir)
 	}
-	errOtherSite := fmt.Errorf("this card is the gateway %s of another site than %s: pass that site's directory with --site, or flash the card again. "+
+	errOtherSite := fmt.Errorf("this card is the gateway %s of another site than %s: pass that site's directory with --site, "+
+		"or flash the card again, which erases its records. "+
 		"If you have only rotated the site key, delete cistern.json from the card, and add --name %[1]s", c.drive.Identity.Gateway, dir)
 	if !isSiteDir(dir) {
 		if c.wasPrepared() {
@@ -131,7 +132,7 @@ func (c *command) chooseName() error {
 	wanted := c.imager.hostname()
 	switch {
 	case c.drive.IsInstalled && cmp.Or(c.name, own) != own:
-		return fmt.Errorf("this card is the gateway %s, and can't be renamed: omit --name, or flash the card again", own)
+		return fmt.Errorf("this card is the gateway %s, and can't be renamed: omit --name, or flash the card again, which erases its records", own)
 	case c.name != "":
 	case c.wasPrepared():
 		c.name = own
