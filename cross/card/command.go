@@ -100,6 +100,11 @@ func (c *command) openSite() (err error) {
 	if c.wasPrepared() && !slices.Contains(c.site.fingerprints, c.drive.Identity.Site) {
 		return errOtherSite
 	}
+	mayBeLaterCard := c.brokers == nil || c.name != ""
+	if c.site.isUnused() && mayBeLaterCard && !c.first {
+		return fmt.Errorf("the site in %s has no card yet: to start it with this one, add --first. "+
+			"If the site is running, and this is an early copy of its directory, delete %s", dir, c.site.path(unusedFile))
+	}
 	return nil
 }
 
@@ -115,12 +120,10 @@ func (c *command) createSite() error {
 		return fmt.Errorf("%s has no site yet. If this card is for an existing site, pass that site's directory with --site; "+
 			"to start a new site with %s, add --first", dir, c.name)
 	}
-	operatorKey, err := createSiteDir(dir, c.brokers)
-	if err != nil {
+	if err := createSiteDir(dir, c.brokers); err != nil {
 		return err
 	}
-	c.printf("Created a new site. You need its directory for every later card, and your operator key\nto manage it. Keep a copy of both in a safe place:\n")
-	c.printf("    %s\n    %s\n", dir, operatorKey)
+	c.printf("Created a new site in %s.\n", dir)
 	return nil
 }
 

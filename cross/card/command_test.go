@@ -135,6 +135,27 @@ func TestReplacementNeedsTheSiteDirectory(t *testing.T) {
 	w.run("pi-1", true, flash(t, ""), kafka, "--name=pi-1", "--first")
 }
 
+// The site's directory was copied while the first card was being built, and is restored for a later card.
+func TestEarlyBackupStartsNoSecondSite(t *testing.T) {
+	w := newWorkstation(t)
+	w.buildErr = errors.New("still building")
+	if out, _ := w.try(flash(t, ""), kafka); strings.Contains(out, "Keep a copy") {
+		t.Errorf("got\n%swant no request for a backup before the site has a card", out)
+	}
+	backup := readFiles(t, w.site)
+	w.buildErr = nil
+	if out := w.run("gateway-1", true, flash(t, ""), kafka); !strings.Contains(out, "Keep a copy") {
+		t.Errorf("got\n%swant a request for a backup", out)
+	}
+
+	await.NoError(t, os.RemoveAll(w.site))
+	writeFiles(t, w.site, backup)
+	w.reject("has no card yet", flash(t, ""))
+	w.reject("has no card yet", flash(t, ""), kafka, "--name=gateway-1")
+	await.NoError(t, os.Remove(filepath.Join(w.site, unusedFile)))
+	w.run("gateway-1", false, flash(t, ""), "--name=gateway-1")
+}
+
 // A card that failed does not use up the site's first card, or a name.
 func TestFailedCardLeavesNoTrace(t *testing.T) {
 	w := newWorkstation(t)

@@ -92,31 +92,31 @@ func isSiteDir(dir string) bool {
 	return err == nil
 }
 
-// createSiteDir creates the directory of a new site, and returns the path of the operator key.
-func createSiteDir(dir string, brokers []string) (operatorKey string, err error) {
+// createSiteDir creates the directory of a new site.
+func createSiteDir(dir string, brokers []string) error {
 	if existing, _ := os.ReadDir(dir); len(existing) > 0 {
-		return "", fmt.Errorf("%s is not empty, and has no %s: pass another directory with --site", dir, config.MainFile)
+		return fmt.Errorf("%s is not empty, and has no %s: pass another directory with --site", dir, config.MainFile)
 	}
-	operatorKey, _ = operator.DefaultPath()
+	operatorKey, _ := operator.DefaultPath()
 	owner, err := operator.LoadOrCreate(operatorKey)
 	if err != nil {
-		return "", err
+		return err
 	}
 	text, err := withBrokers(fmt.Appendf(nil, configTemplate, siteName(dir), owner.Public()), brokers)
 	if err != nil {
-		return "", err
+		return err
 	}
 	key, err := sitekey.Generate()
 	if err != nil {
-		return "", err
+		return err
 	}
 	password := strings.ToLower(rand.Text())
 	hash, err := users.Hash(password, true)
 	if err != nil {
-		return "", err
+		return err
 	}
 	if err := atomicfile.MkdirAll(filepath.Join(dir, gatewaysDir), 0o700); err != nil {
-		return "", err
+		return err
 	}
 	for name, content := range map[string]string{
 		setup.KeyFile: string(key.Line()),
@@ -126,10 +126,10 @@ func createSiteDir(dir string, brokers []string) (operatorKey string, err error)
 		".gitignore":  gitignore,
 	} {
 		if err := atomicfile.WriteBytes(filepath.Join(dir, name), []byte(content)); err != nil {
-			return "", err
+			return err
 		}
 	}
-	return operatorKey, atomicfile.WriteBytes(filepath.Join(dir, config.MainFile), text) // last: see isSiteDir
+	return atomicfile.WriteBytes(filepath.Join(dir, config.MainFile), text) // last: see isSiteDir
 }
 
 func openSiteDir(dir string) (*siteDir, error) {
@@ -149,6 +149,12 @@ func openSiteDir(dir string) (*siteDir, error) {
 }
 
 func (s *siteDir) path(name string) string { return filepath.Join(s.dir, name) }
+
+// isUnused reports whether the next card would be the site's first.
+func (s *siteDir) isUnused() bool {
+	_, err := os.Stat(s.path(unusedFile))
+	return err == nil
+}
 
 func (s *siteDir) overlay(gateway string) string {
 	return filepath.Join(s.dir, gatewaysDir, gateway+".toml")

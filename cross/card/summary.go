@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"cistern/agent/config"
+	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/netutil/admission"
 	"cistern/gossip/base/human"
@@ -18,6 +19,11 @@ func (c *command) printSummary(conf *config.Config) {
 	host := c.name + ".local"
 	if static, err := netip.ParsePrefix(conf.Machine.Address); err == nil {
 		host = static.Addr().String()
+	}
+	if c.startsSite { // not before: a copy with unusedFile could start the site again
+		operatorKey, _ := operator.DefaultPath()
+		c.printf("\nYou need the site's directory for every later card, and your operator key to manage it.\n")
+		c.printf("Keep a copy of both in a safe place:\n    %s\n    %s\n", c.site.dir, operatorKey)
 	}
 	c.printf("\nThe card is the gateway %s of the site %s. Its address is %s.\n", c.name, conf.Gateway.Site, host)
 	c.printRole()
