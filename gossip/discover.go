@@ -154,7 +154,7 @@ func (m *Membership) announce(iface *net.Interface) (stop func() error, err erro
 	if err != nil {
 		return nil, err
 	}
-	server, err := mdns.NewServer(&mdns.Config{Zone: zone, Iface: iface, Logger: noLog})
+	server, err := mdns.NewServer(&mdns.Config{Zone: hostZone{zone, m.config.VIP}, Iface: iface, Logger: noLog})
 	if err != nil {
 		return nil, err
 	}
@@ -165,7 +165,7 @@ func (m *Membership) announce(iface *net.Interface) (stop func() error, err erro
 // did, counting this gateway itself. The mdns package's client is not used because it requires a default
 // route and merges responses from gateways that have the same name.
 func (m *Membership) discover(ctx context.Context, iface *net.Interface) (responded bool, err error) {
-	c, err := sendQuery(m.transport.advertise.Addr().Is4(), iface)
+	c, err := sendQuery(mdnsService+".local.", dns.TypePTR, m.transport.advertise.Addr().Is4(), iface)
 	if err != nil {
 		return false, err
 	}
@@ -186,13 +186,13 @@ func (m *Membership) discover(ctx context.Context, iface *net.Interface) (respon
 	}
 }
 
-// sendQuery sends a query for the service and returns the socket on which the responses will arrive. If iface
+// sendQuery sends a query for a name and returns the socket on which the responses will arrive. If iface
 // is nil, the routing table selects the interface.
-func sendQuery(isIPv4 bool, iface *net.Interface) (*net.UDPConn, error) {
+func sendQuery(name string, recordType uint16, isIPv4 bool, iface *net.Interface) (*net.UDPConn, error) {
 	if iface != nil && iface.Flags&net.FlagMulticast == 0 {
 		return nil, fmt.Errorf("interface %s does not support multicast", iface.Name)
 	}
-	query, err := (&dns.Msg{Question: []dns.Question{{Name: mdnsService + ".local.", Qtype: dns.TypePTR, Qclass: dns.ClassINET}}}).Pack()
+	query, err := (&dns.Msg{Question: []dns.Question{{Name: name, Qtype: recordType, Qclass: dns.ClassINET}}}).Pack()
 	if err != nil {
 		return nil, err
 	}

@@ -20,7 +20,7 @@ import (
 func init() { childMain = mdnsChild }
 
 // Gateways of one site discover each other over mDNS, and a gateway of another site does not join them. A
-// gateway on which discovery fails reports why. The test runs in its own network namespace, without a default
+// gateway on which discovery fails reports why. The name of the virtual IP can be looked up. The test runs in its own network namespace, without a default
 // route.
 func TestMDNS(t *testing.T) {
 	t.Parallel()
@@ -61,7 +61,8 @@ func mdnsChild() int {
 	var t testing.T // only for Helper; failures surface as the timeout below
 	key, other := sitekey.Key{1}, sitekey.Key{2}
 	a := start(&t, Config{Name: "a", Bind: "10.99.0.1:7946", Key: key, MDNS: true, Site: "shed"})
-	b := start(&t, Config{Name: "b.2", Bind: "10.99.0.2:7946", Key: key, MDNS: true})
+	vip := Host{"shed-vip.local", netip.MustParseAddr("10.99.0.10")}
+	b := start(&t, Config{Name: "b.2", Bind: "10.99.0.2:7946", Key: key, MDNS: true, VIP: vip})
 	z := start(&t, Config{Name: "z", Bind: "10.99.0.3:7946", Key: other, MDNS: true})
 	if !await.Until(func() bool {
 		_, ab := a.roster.get("b.2")
@@ -74,6 +75,14 @@ func mdnsChild() int {
 	found := z.neighbors.list()
 	if len(z.Members()) != 1 || slices.ContainsFunc(found, func(x netip.AddrPort) bool { return !z.isSelf(x) }) {
 		fmt.Printf("z found %v\n", found)
+		return 1
+	}
+	if !await.Until(func() bool { addr, _ := LookupMDNS("Shed-VIP.local"); return addr == vip.Addr }) {
+		fmt.Println("the name of the virtual IP is unknown")
+		return 1
+	}
+	if addr, ok := LookupMDNS("other-vip.local"); ok {
+		fmt.Println("got an address for an unknown name:", addr)
 		return 1
 	}
 	mute := start(&t, Config{Name: "m", Bind: "10.98.0.1:7946", Key: sitekey.Key{3}, MDNS: true})

@@ -8,7 +8,9 @@ import (
 	"testing"
 
 	"cistern/agent/config"
+	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/certs/certstest"
+	"cistern/gossip/base/await"
 )
 
 func TestCheckWarns(t *testing.T) {
@@ -47,6 +49,18 @@ func TestCheckWarnsAboutVirtualIP(t *testing.T) {
 		if warnings, _ := Config(c); !strings.Contains(strings.Join(warnings, "\n"), want) { // the error is about the site's key
 			t.Errorf("%s: got %q, want %q", toml, warnings, want)
 		}
+	}
+}
+
+// A card with a static address has that in its certificate, but only the name of the virtual IP.
+func TestNameOfVirtualIPIsEnough(t *testing.T) {
+	cert, key := filepath.Join(t.TempDir(), "cert"), filepath.Join(t.TempDir(), "key")
+	await.NoError(t, certs.Request{Hosts: []string{"203.0.113.11", "hall-7-nord-vip.local"}}.Issue(cert, key))
+	c, err := config.Parse("test", fmt.Appendf(nil, "gateway.site = '_Hall 7.Nord'\n[site]\nkey_file = %q\nvirtual_ip = '203.0.113.10/24'\n"+
+		"[[mqtt.listener]]\naddress = ':8883'\ncert_file = %q\nkey_file = %[1]q", key, cert))
+	await.NoError(t, err)
+	if warnings, _ := Config(c); strings.Contains(strings.Join(warnings, "\n"), "lacks the virtual IP") {
+		t.Errorf("got %q, want no warning about the certificate", warnings)
 	}
 }
 

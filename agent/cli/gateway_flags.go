@@ -15,6 +15,7 @@ import (
 	"cistern/agent/host/privdrop"
 	"cistern/agent/install/service"
 	"cistern/bridge/auth/operator"
+	"cistern/gossip"
 	"cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
 )
@@ -198,7 +199,20 @@ func (f *gatewayFlags) remoteClient() (*api.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return api.NewRemoteClient(address, d.Dial), nil
+	return api.NewRemoteClient(resolveMDNS(address), d.Dial), nil
+}
+
+// resolveMDNS replaces a host such as pi-1.local with its IP address, since a static binary does not use the system's
+// mDNS. If nobody responds, the name may still be in /etc/hosts or in DNS.
+func resolveMDNS(address string) string {
+	host, port, _ := net.SplitHostPort(address) // it comes from siteAddress
+	if !gossip.IsMDNSName(host) {
+		return address
+	}
+	if ip, found := gossip.LookupMDNS(host); found {
+		return net.JoinHostPort(ip.String(), port)
+	}
+	return address
 }
 
 // dialer returns a dialer for site ports. It has the site key from --key-file, or else from the

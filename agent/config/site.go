@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"regexp"
 	"slices"
+	"strings"
 
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/operator"
@@ -46,6 +48,18 @@ func (s *Site) OperatorKeys() operator.PublicKeys {
 func (s *Site) VIP() netip.Prefix {
 	p, _ := netip.ParsePrefix(s.Address) // validated by Load
 	return p
+}
+
+// notInHostName matches what a site's name may contain, but a host name may not.
+var notInHostName = regexp.MustCompile(`[^a-z0-9]+`)
+
+// VIPName returns the mDNS name of the site's virtual IP, such as plant-7-vip.local. It is known before the address
+// is chosen, so that a certificate can have it from the start.
+func (c *Config) VIPName() string {
+	const maxSiteBytes = 63 - len("-vip") // the limit of a DNS label
+	site := notInHostName.ReplaceAllString(strings.ToLower(c.Gateway.Site), "-")
+	site = site[:min(len(site), maxSiteBytes)]
+	return strings.TrimLeft(site+"-vip.local", "-")
 }
 
 // ListensOnAll reports whether an MQTT listener binds to the wildcard address of the virtual IP's address

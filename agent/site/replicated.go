@@ -119,6 +119,7 @@ func (s *ReplicatedSite) open() error {
 	}
 	if s.Gossip, err = gossip.New(gossip.Config{
 		Name: s.name, Bind: c.Gossip, Advertise: host, Key: keys[0], Older: keys[1:], Join: c.Join, MDNS: c.MDNS, Site: s.config.Gateway.Site,
+		VIP:     gossip.Host{Name: s.config.VIPName(), Addr: c.VIP().Addr()},
 		Profile: gossipProfile, Logger: s.log, Busy: s.newActivity(), Remembered: func() []string { return s.addressBook.Load().addresses() },
 		Meta: gossip.Meta{Address: s.Address, Zone: c.Zone, Version: s.cfg.Version, BootstrapExpect: s.expect(), SiteID: s.ID(), RareHeartbeats: s.allowsRareHeartbeats(),
 			SegmentBytes: s.config.Internal.SegmentBytes, NeedsSiteConfig: s.cfg.SiteConfig.State().Current.HasOptions() || s.NeedsSiteConfig()},

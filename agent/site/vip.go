@@ -32,8 +32,12 @@ func VIPWarnings(c *config.Config) (warnings []string) {
 		if l.CertFile == "" {
 			continue
 		}
-		// A certificate with only host names is for devices that connect by name.
-		if cert, err := l.Server.Open().Certificate(); err == nil && len(cert.IPAddresses) > 0 && cert.VerifyHostname(prefix.Addr().String()) != nil {
+		cert, err := l.Server.Open().Certificate()
+		if err != nil {
+			continue
+		}
+		devicesUseName := len(cert.IPAddresses) == 0 || cert.VerifyHostname(c.VIPName()) == nil
+		if !devicesUseName && cert.VerifyHostname(prefix.Addr().String()) != nil {
 			warnings = append(warnings, fmt.Sprintf("%s lacks the virtual IP %s, so devices that connect to it reject the certificate: see docs/guides/secure.md", l.CertFile, prefix.Addr()))
 		}
 	}
