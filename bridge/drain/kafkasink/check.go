@@ -53,11 +53,11 @@ func (s *Sink) Check(ctx context.Context, needs Needs) preflight.Report {
 		c.versions, err = c.client.Versions(ctx)
 	}
 	if err != nil {
-		return preflight.Report{Findings: append(findings, c.requestFailed("cluster", err, "")), Guarantee: preflight.Unreachable}
+		return preflight.Report{Findings: append(findings, c.requestFailed("cluster", err, "")), Guarantee: preflight.Unreachable, Advertised: c.advertised}
 	}
 	c.choice = selectMode(s.cfg.Mode, c.versions)
 	findings = slices.Concat(findings, c.checkTopics(ctx), c.checkProducerIDs(ctx), c.checkGroups(ctx))
-	return preflight.Report{Findings: findings, Guarantee: c.guarantee()}
+	return preflight.Report{Findings: findings, Guarantee: c.guarantee(), Advertised: c.advertised}
 }
 
 // checker holds the state of one call to Check.
@@ -65,6 +65,8 @@ type checker struct {
 	sink   *Sink
 	needs  Needs
 	probes map[string]*probe // by address
+
+	advertised []string // the brokers' addresses
 
 	client   *kafka.Client
 	versions map[kmsg.Key]int16
@@ -175,11 +177,10 @@ func (c *checker) checkBootstrap(ctx context.Context) (cluster *kafka.Cluster, f
 // leader.
 func (c *checker) checkBrokers(ctx context.Context, cluster *kafka.Cluster) (findings []preflight.Finding) {
 	brokers := slices.SortedFunc(slices.Values(cluster.Brokers), func(a, b kafka.Broker) int { return int(a.Node) - int(b.Node) })
-	var addresses []string
 	for _, b := range brokers {
-		addresses = append(addresses, b.Addr)
+		c.advertised = append(c.advertised, b.Addr)
 	}
-	c.probeAll(ctx, addresses)
+	c.probeAll(ctx, c.advertised)
 	for _, b := range brokers {
 		p := c.probes[b.Addr]
 		f := preflight.Finding{Text: b.Addr + ", " + preflight.Milliseconds(p.roundTrip)}

@@ -34,6 +34,8 @@ type Report struct {
 	Findings []Finding
 	// Guarantee describes, in complete sentences, how records are delivered to this upstream.
 	Guarantee string
+	// Advertised has the addresses (host:port) at which Kafka tells its clients to reach its brokers.
+	Advertised []string
 }
 
 // Unreachable is the guarantee for an upstream that can't be reached.
