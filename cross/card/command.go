@@ -2,6 +2,8 @@ package main
 
 import (
 	"cmp"
+	"crypto/rand"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -15,21 +17,26 @@ import (
 	"cistern/agent/check"
 	"cistern/agent/config"
 	gatewaysite "cistern/agent/site"
+	"cistern/bridge/drain/preflight"
 	"cistern/firmware/card"
 	"cistern/gossip/base/human"
 )
 
 // command prepares one card. Tests replace its two slow steps.
 type command struct {
-	out   io.Writer
-	build func(dir string, architectures []string) (packages map[string]string, err error)
-	reach func(broker string) error
+	out         io.Writer
+	build       func(dir string, architectures []string) (packages map[string]string, err error)
+	tryUpstream func(config.Config) (preflight.Report, error)
 
 	options
-	drive      *card.Drive
-	imager     imagerSettings
-	site       *siteDir
-	startsSite bool
+	drive  *card.Drive
+	imager imagerSettings
+	site   *siteDir
+	ca     *tls.Certificate // nil if the config has no use for it
+
+	upstreamFailed bool
+	isFirstOfSite  bool // no card of the site has run before
+	startsSite     bool
 }
 
 // run checks everything that it can before it changes the card.
@@ -55,6 +62,9 @@ func (c *command) run(args []string) (err error) {
 	}
 	conf, err := c.checkConfig()
 	if err != nil {
+		return err
+	}
+	if err := c.checkUpstream(conf); err != nil {
 		return err
 	}
 	scratch, err := os.MkdirTemp("", "cistern-card-")
@@ -113,8 +123,9 @@ func (c *command) wasPrepared() bool { return c.drive.Identity != card.Identity{
 
 func (c *command) createSite() error {
 	dir := c.options.site
-	if c.brokers == nil {
-		return fmt.Errorf("%s has no site yet: add Kafka's address, such as kafka.example.com:9092, or pass your site's directory with --site", dir)
+	if c.brokers == nil && !c.first { // a later card with a mistyped --site must not start a second site
+		return fmt.Errorf("%s has no site yet: add Kafka's address, such as kafka.example.com:9092, or --first to start without Kafka. "+
+			"If this card is for an existing site, pass that site's directory with --site", dir)
 	}
 	if c.name != "" && !c.first { // it may be a replacement, made on another computer
 		return fmt.Errorf("%s has no site yet. If this card is for an existing site, pass that site's directory with --site; "+
@@ -165,8 +176,8 @@ func (c *command) otherGateways() []string {
 	return slices.DeleteFunc(slices.Clone(c.site.gateways), func(name string) bool { return name == c.name || name == c.abandonedName() })
 }
 
-// updateBrokers corrects Kafka's address while the site has no other card. After that, a different address is
-// more likely to mean a different site.
+// updateBrokers adds Kafka's address, or corrects it while the site has no other card. After that, a different address
+// is more likely to mean a different site.
 func (c *command) updateBrokers() error {
 	if c.brokers == nil {
 		return nil
@@ -179,62 +190,74 @@ func (c *command) updateBrokers() error {
 	if slices.Equal(current, c.brokers) {
 		return nil
 	}
-	if others := c.otherGateways(); len(others) > 0 {
+	others := c.otherGateways()
+	if len(others) > 0 && conf.Uplink.Upstream() != config.UpstreamNone {
 		return fmt.Errorf("the site of %s has the Kafka address %q. To add this card to it, omit the address; for another site, pass another --site; "+
 			"to change the address, edit %s", human.Names(others), strings.Join(current, ","), c.site.path(config.MainFile))
 	}
 	c.printf("Changed Kafka's address to %s.\n", strings.Join(c.brokers, ","))
+	if len(others) > 0 {
+		c.printf("Repeat this command on the other cards too: %s.\n", human.Names(others))
+	}
 	return c.site.setBrokers(c.brokers)
 }
 
-// checkConfig checks the gateway's config, and prints its warnings.
+// checkConfig checks the gateway's config, prints its warnings, and opens the CA if the card needs a certificate.
 func (c *command) checkConfig() (config.Config, error) {
-	conf, _, err := c.site.load(c.name)
+	conf, files, err := c.site.load(c.name)
 	if err != nil {
 		return conf, err
 	}
 	if cmp.Or(conf.Machine.Hostname, c.name) != c.name {
 		return conf, fmt.Errorf("%s: hostname must stay %q; name a new gateway with --name", c.site.overlay(c.name), c.name)
 	}
-	warnings, err := check.Config(conf)
-	if err != nil {
+	withoutVIP := conf
+	withoutVIP.Site.Address = "" // the check would look for its network on this computer
+	warnings, err := check.Config(withoutVIP)
+	if err := cmp.Or(err, checkHostNames(&conf)); err != nil {
 		return conf, fmt.Errorf("%s: %w", c.site.dir, err)
-	}
-	for _, broker := range conf.Uplink.Kafka.Brokers {
-		if err := c.reach(broker); err != nil {
-			warnings = append(warnings, fmt.Sprintf("this computer can't reach Kafka at %s, so check that address (%v)", broker, err))
-		}
 	}
 	for _, w := range warnings {
 		c.printf("Warning: %s\n", w)
 	}
-	return conf, nil
+	if c.site.usesCA(files[certFile]) {
+		c.ca, err = c.openCA()
+	}
+	return conf, err
 }
 
-// writeCard records the card in the site's directory first, so that an interruption can't lead to two cards with
-// one name, or to two that start a site. If the card can't be written, it removes that record again.
+// writeCard writes the card in three steps, so that it can be repeated after an interruption at any point. The card
+// gets its name and a token. Then the site's directory records both, so that no other card gets that name, or starts
+// the site too. Only then does the card get the files that make it a gateway.
 func (c *command) writeCard(packages map[string]string) (err error) {
-	identity, undo, err := c.site.register(c.name)
+	before := c.drive.Identity
+	isNewName := !slices.Contains(c.site.gateways, c.name)
+	identity := card.Identity{
+		Site:        c.site.fingerprints[0],
+		Gateway:     c.name,
+		FirstOfSite: before.FirstOfSite,
+		FirstOfName: isNewName || (before.FirstOfName && before.Gateway == c.name),
+		Token:       cmp.Or(before.Token, rand.Text()),
+	}
+	if err := c.drive.Begin(identity); err != nil {
+		return err
+	}
+	defer func() { c.site.endClaim(identity.Token, err == nil) }()
+	if err := c.site.register(c.name); err != nil {
+		return err
+	}
+	hasClaim, err := c.site.claimFirst(identity.Token)
 	if err != nil {
 		return err
 	}
-	defer func() {
-		if err != nil {
-			undo()
-		}
-	}()
-	before := c.drive.Identity
-	identity.FirstOfSite = identity.FirstOfSite || before.FirstOfSite
-	identity.FirstOfName = identity.FirstOfName || (before.FirstOfName && before.Gateway == c.name)
+	identity.FirstOfSite = identity.FirstOfSite || hasClaim
+	c.isFirstOfSite = identity.FirstOfSite
+	c.startsSite = c.isFirstOfSite || c.first
+
 	content := card.Content{Identity: identity, Packages: packages, Downgrade: c.downgrade}
-	if _, content.Site, err = c.site.load(c.name); err != nil {
+	if content.Site, err = c.siteFiles(); err != nil {
 		return err
 	}
-	profiles, _ := fs.Glob(os.DirFS(c.site.dir), "[^.]*.nmconnection") // the pattern is valid
-	for _, name := range profiles {
-		content.Site[name] = c.site.path(name)
-	}
-	c.startsSite = c.first || identity.FirstOfSite
 	if c.startsSite {
 		if content.First, err = json.Marshal(gatewaysite.AddressBook{Key: identity.Site, Expect: new(1)}); err != nil {
 			return err
@@ -247,4 +270,20 @@ func (c *command) writeCard(packages map[string]string) (err error) {
 		c.site.forget(name)
 	}
 	return nil
+}
+
+// siteFiles returns the files for [card.Content.Site].
+func (c *command) siteFiles() (map[string]string, error) {
+	conf, files, err := c.site.load(c.name)
+	if err != nil {
+		return nil, err
+	}
+	profiles, _ := fs.Glob(os.DirFS(c.site.dir), "[^.]*.nmconnection") // the pattern is valid
+	for _, name := range profiles {
+		files[name] = c.site.path(name)
+	}
+	if c.ca == nil {
+		return files, nil
+	}
+	return files, c.addCertificate(&conf, files)
 }

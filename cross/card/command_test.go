@@ -4,6 +4,8 @@ import (
 	"errors"
 	"io/fs"
 	"maps"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -12,31 +14,37 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/twmb/franz-go/pkg/kfake"
 
+	"cistern/agent/config"
+	"cistern/bridge/drain/preflight"
 	"cistern/gossip/base/await"
 )
 
 const kafka = "kafka.example.com:9092"
 
-// workstation runs the command with a stand-in for the build, and with a home directory of its own.
+// workstation runs the command with stand-ins for the build and for the check of the upstream, and with a home directory of its own.
 type workstation struct {
 	t        *testing.T
 	site     string
 	buildErr error
+	upstream func(config.Config) (preflight.Report, error)
 }
 
 func newWorkstation(t *testing.T) *workstation {
 	home := t.TempDir()
 	t.Setenv("HOME", home)
 	t.Setenv("CISTERN_OPERATOR_KEY", filepath.Join(t.TempDir(), "operator.key"))
-	return &workstation{t: t, site: filepath.Join(home, "cistern-site")}
+	return &workstation{t: t, site: filepath.Join(home, "cistern-site"), upstream: workingUpstream}
 }
+
+func workingUpstream(config.Config) (preflight.Report, error) { return preflight.Report{}, nil }
 
 func (w *workstation) try(args ...string) (string, error) {
 	var out strings.Builder
 	c := command{
-		out:   &out,
-		reach: func(string) error { return nil },
+		out:         &out,
+		tryUpstream: w.upstream,
 		build: func(dir string, architectures []string) (map[string]string, error) {
 			writeFiles(w.t, dir, map[string]string{"p.deb": "package"})
 			return map[string]string{architectures[0]: filepath.Join(dir, "p.deb")}, w.buildErr
@@ -169,6 +177,28 @@ func TestFailedCardLeavesNoTrace(t *testing.T) {
 	w.run("gateway-1", true, flash(t, ""), kafka)
 }
 
+// If the first card fails while it is written, the next one starts the site, and the failed one no longer does.
+func TestFailedFirstCardPassesItsRoleOn(t *testing.T) {
+	w := newWorkstation(t)
+	broken := writeFiles(t, flash(t, ""), map[string]string{".vendor-data.new/in-the-way": ""})
+	if _, err := w.try(broken, kafka); err == nil {
+		t.Fatal("got no error for a card that can't be written")
+	}
+	w.run("gateway-2", true, flash(t, ""), kafka)
+	await.NoError(t, os.RemoveAll(filepath.Join(broken, ".vendor-data.new")))
+	w.run("gateway-1", false, broken, kafka)
+}
+
+// A site that starts again has the users of its directory, and the command says so.
+func TestFirstSaysWhatComesBack(t *testing.T) {
+	w := newWorkstation(t)
+	const warning = "old passwords"
+	if out := w.run("pi", true, flash(t, ""), kafka, "--name=pi", "--first"); strings.Contains(out, warning) {
+		t.Errorf("got\n%swant no warning for a new site", out)
+	}
+	expect(t, w.run("pi", true, flash(t, ""), "--name=pi", "--first"), `the ACL and the users \(admin, device\)`, warning, "cistern restore")
+}
+
 func TestNames(t *testing.T) {
 	w := newWorkstation(t)
 	w.run("hall-1", true, flash(t, "hostname: Hall-1"), kafka)
@@ -221,15 +251,57 @@ func TestKafkaAddress(t *testing.T) {
 	w.reject("add Kafka's address", drive)
 	w.reject(`addresses look like "kafka.example.com:9092"`, drive, "kafka.example.com")
 	w.reject("would be the gateway itself", drive, "localhost:9092")
+	w.reject("is an mDNS name", drive, "Laptop.LOCAL.:9092")
 	w.run("typo", true, drive, "typo:9092", "--name=typo", "--first")
 	w.run("gateway-1", true, drive, kafka+", 10.0.0.5:9092", "--name=gateway-1")
 	if text := readFiles(t, drive)["cistern/site/cistern.toml"]; strings.Contains(text, "typo") || !strings.Contains(text, `"10.0.0.5:9092"`) {
 		t.Errorf("got the config\n%swant the corrected address", text)
 	}
 	w.reject("for another site, pass another --site", flash(t, ""), "other:9092")
+
+	config := readFiles(t, w.site)["cistern.toml"]
+	const bridge = "[[bridge]]\nname = 'b'\nurl = 'mqtt://homeassistant.local'\nclient_id = 'c'\ntopics = ['#']\n"
+	for _, text := range []string{strings.Replace(config, "kafka.example.com", "laptop.local", 1), config + bridge} {
+		writeFiles(t, w.site, map[string]string{"cistern.toml": text})
+		w.reject("is an mDNS name", drive)
+	}
+	writeFiles(t, w.site, map[string]string{"cistern.toml": strings.Replace(config, "example.com", "corp.local", 1)}) // a company's DNS has it
+	w.run("gateway-1", true, drive)
 }
 
-// A card gets the files that its config names, and neither those of other gateways nor the device's password.
+func TestKafkaCanBeAddedLater(t *testing.T) {
+	w := newWorkstation(t)
+	first, second := flash(t, ""), flash(t, "")
+	expect(t, w.run("gateway-1", true, first, "--first"), "no upstream yet")
+	w.run("gateway-2", false, second)
+	expect(t, w.run("gateway-1", true, first, kafka), "on the other cards too: gateway-2", `the Kafka topic cistern-site\.mqtt\.`)
+}
+
+// The real check runs against servers on loopback, whose address only the config file may have.
+func TestUpstreamCheck(t *testing.T) {
+	web := httptest.NewServer(http.NotFoundHandler())
+	defer web.Close()
+	closed := httptest.NewServer(nil)
+	closed.Close()
+	docker, err := kfake.NewCluster(kfake.NumBrokers(1)) // it advertises 127.0.0.1
+	await.NoError(t, err)
+	defer docker.Close()
+
+	for address, want := range map[string]string{
+		web.Listener.Addr().String():    "(connection|authentication): ",
+		closed.Listener.Addr().String(): "connection: .*refused",
+		docker.ListenAddrs()[0]:         "advertised address: .* would be the gateway itself",
+	} {
+		w := newWorkstation(t)
+		drive := flash(t, "")
+		w.run("gateway-1", true, drive, kafka)
+		writeFiles(t, w.site, map[string]string{"cistern.toml": strings.Replace(readFiles(t, w.site)["cistern.toml"], kafka, address, 1)})
+		w.upstream = tryUpstream
+		expect(t, w.run("gateway-1", true, drive), "Warning: Kafka at "+address+": "+want, "Fix: ", "The check above has failed")
+	}
+}
+
+// A card gets the files that its config names, and neither those of other gateways, nor passwords, nor the CA's key.
 func TestFilesOnTheCard(t *testing.T) {
 	w := newWorkstation(t)
 	drive := flash(t, "")
@@ -240,26 +312,46 @@ func TestFilesOnTheCard(t *testing.T) {
 	writeFiles(t, w.site, map[string]string{"secrets/password": "secret", "other.key": "", "wifi.nmconnection": "", "._wifi.nmconnection": ""})
 	w.run("gateway-1", true, drive)
 	got := slices.Sorted(maps.Keys(readFiles(t, filepath.Join(drive, "cistern/site"))))
-	if diff := cmp.Diff([]string{"cistern.toml", "gateway.toml", "secrets/password", "site.key", "users", "wifi.nmconnection"}, got); diff != "" {
+	if diff := cmp.Diff([]string{"acl", "cistern.toml", "gateway.toml", "secrets/password", "site.key", "tls.key", "tls.pem", "users", "wifi.nmconnection"}, got); diff != "" {
 		t.Error(diff)
+	}
+}
+
+func expect(t *testing.T, out string, patterns ...string) {
+	t.Helper()
+	for _, pattern := range patterns {
+		if !regexp.MustCompile(pattern).MatchString(out) {
+			t.Errorf("got\n%swant %s", out, pattern)
+		}
 	}
 }
 
 func TestPrintedCommandsFollowTheConfig(t *testing.T) {
 	w := newWorkstation(t)
-	drive := flash(t, "hostname: pi\nusers: [default, {name: anna}]")
-	expect := func(out string, patterns ...string) {
-		t.Helper()
-		for _, pattern := range patterns {
-			if !regexp.MustCompile(pattern).MatchString(out) {
-				t.Errorf("got\n%swant %s", out, pattern)
-			}
-		}
-	}
-	expect(w.run("pi", true, drive, kafka), `-h pi\.local -p 1883 -u device -P [a-z2-7]{26} `, `ssh -N -L 7612:127\.0\.0\.1:7612 anna@pi\.local`)
+	drive := flash(t, "hostname: pi")
+	expect(t, w.run("pi", true, drive, kafka), `-h pi\.local -p 8883 --cafile \S+ca\.pem -u device -P [a-z2-7]{26} `, "port 1883",
+		`as admin with the password [a-z2-7]{26}:\n    https://pi\.local:7612`)
 	writeFiles(t, w.site, map[string]string{
 		"users":            "",
+		"cistern.toml":     strings.Replace(readFiles(t, w.site)["cistern.toml"], `":8883"`, `"127.0.0.1:8883"`, 1),
 		"gateways/pi.toml": "status.http = ':8443'\n[machine]\nhostname = \"pi\"\naddress = '10.0.0.5/24'\n",
 	})
-	expect(w.run("pi", true, drive), `-h 10\.0\.0\.5 -p 1883 -u USER -P PASSWORD `, `https://10\.0\.0\.5:8443`)
+	expect(t, w.run("pi", true, drive), `-h 10\.0\.0\.5 -p 1883 -u USER -P PASSWORD `, `https://10\.0\.0\.5:8443`)
+}
+
+func TestThirdCardPrintsTheVirtualIP(t *testing.T) {
+	w := newWorkstation(t)
+	if out := w.run("gateway-1", true, flash(t, ""), kafka) + w.run("gateway-2", false, flash(t, "")); strings.Contains(out, "virtual_ip") {
+		t.Errorf("got\n%swant no virtual IP before the third card", out)
+	}
+	third := flash(t, "")
+	expect(t, w.run("gateway-3", false, third), `config set site\.virtual_ip=ADDRESS/24 --gateway gateway-3\.local --key-file `, `cistern-site-vip\.local`)
+
+	writeFiles(t, w.site, map[string]string{"cistern.toml": strings.Replace(readFiles(t, w.site)["cistern.toml"], "# virtual_ip", "virtual_ip", 1)})
+	out := w.run("gateway-3", false, third)
+	expect(t, out, `Connect them to the virtual IP, 10\.0\.0\.10\.`)
+	if strings.Contains(out, "Warning") {
+		t.Errorf("got\n%swant no warning, although this computer is in another network", out)
+	}
+	w.checkCertificate(third, "10.0.0.10", "cistern-site-vip.local")
 }

@@ -10,13 +10,7 @@ import (
 
 // imagerSettings are those that Raspberry Pi Imager has written to cloud-init's user-data.
 type imagerSettings struct {
-	Hostname string       `yaml:"hostname"`
-	User     imagerUser   `yaml:"user"` // cloud-init accepts both forms
-	Users    []imagerUser `yaml:"users"`
-}
-
-type imagerUser struct {
-	Name string `yaml:"name"`
+	Hostname string `yaml:"hostname"`
 }
 
 // readImagerSettings returns what it can read. The settings are optional, and only improve the defaults.
@@ -33,14 +27,4 @@ func (s *imagerSettings) hostname() string {
 		return ""
 	}
 	return name
-}
-
-// login returns the user for SSH, or a placeholder.
-func (s *imagerSettings) login() string {
-	for _, u := range append(s.Users, s.User) {
-		if u.Name != "" {
-			return u.Name
-		}
-	}
-	return "USER"
 }

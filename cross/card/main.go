@@ -11,12 +11,10 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"time"
 )
 
 const usage = `Usage: go run ./cross/card DRIVE [KAFKA] [FLAGS]
@@ -25,7 +23,8 @@ Adds a gateway to an SD card with Raspberry Pi OS Lite. Run it once for each
 card of a site, and again on a card to change its config or its version.
 
 DRIVE is the card's drive "bootfs": /media/NAME/bootfs, /Volumes/bootfs or E:\.
-KAFKA is HOST:PORT, or several with commas. Only a site's first card needs it.
+KAFKA is HOST:PORT, or several with commas. Only a site's first card needs it;
+with --first, that one can be made without it too.
 
 `
 
@@ -40,7 +39,7 @@ type options struct {
 }
 
 func main() {
-	c := command{out: os.Stdout, build: buildPackages, reach: reachBroker}
+	c := command{out: os.Stdout, build: buildPackages, tryUpstream: tryUpstream}
 	if err := c.run(os.Args[1:]); err != nil && !errors.Is(err, flag.ErrHelp) {
 		fmt.Fprintln(os.Stderr, "card:", err)
 		os.Exit(1)
@@ -110,13 +109,4 @@ func buildPackages(dir string, architectures []string) (map[string]string, error
 		packages[architectures[i]] = file
 	}
 	return packages, nil
-}
-
-// reachBroker returns an error unless this host can connect to the address.
-func reachBroker(address string) error {
-	c, err := net.DialTimeout("tcp", address, 3*time.Second)
-	if err != nil {
-		return err
-	}
-	return c.Close()
 }

@@ -17,21 +17,23 @@ import (
 	"cistern/agent/site/setup"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/users"
-	"cistern/bridge/netutil/admission"
-	"cistern/firmware/card"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/transport/sitekey"
 )
 
 // Names in a site's directory, besides the config and the site key.
 const (
-	gatewaysDir  = "gateways" // NAME.toml is the overlay of each card that was made
-	usersFile    = "users"
-	deviceUser   = "device"
-	passwordFile = "device.password" // of deviceUser; it never goes onto a card
+	gatewaysDir    = "gateways" // NAME.toml is the overlay of each card that was made, and NAME.tls/ has its certificate
+	usersFile      = "users"
+	aclFile        = "acl"
+	deviceUser     = "device"
+	adminUser      = "admin"
+	passwordSuffix = ".password" // follows the name of a user; these files never go onto a card
 	// unusedFile exists until the site has its first card. A directory that has lost files, or was put together
 	// by hand, therefore never starts a second site.
 	unusedFile = "no-card-yet"
+	// firstCardPrefix and the token of the first card name unusedFile until that card is complete.
+	firstCardPrefix = "first-card-"
 )
 
 const configTemplate = `# The config of all gateways of this site. After a change, prepare their cards again.
@@ -46,19 +48,47 @@ key_file = "site.key"
 operators = [%q]
 # Gateways only join this site. Its first card may start it, once.
 bootstrap_expect = 0
+# If this is set before the cards are made, their certificates have the address too, besides its name:
+# virtual_ip = "10.0.0.10/24"
 
 [mqtt]
 password_file = "users"
+acl_file = "acl"
 
+# In place of tls.pem and tls.key, each card gets its own certificate from the CA in ca.pem.
+[[mqtt.listener]]
+address = ":8883"
+cert_file = "tls.pem"
+key_file = "tls.key"
+
+# For sensors without TLS. Anyone on the network can read their passwords, so delete it if you have none.
 [[mqtt.listener]]
 address = ":1883"
 
 [status]
-# This opens the web UI to the network, with HTTPS and a login:
-# http = ":7612"
+http = ":7612"
+cert_file = "tls.pem"
+key_file = "tls.key"
 
 [uplink.kafka]
 brokers = []
+topic = "{site}.{stream}"
+`
+
+// aclTemplate lets devices write to all topics, because MQTT 3.1.1 can't tell a sensor that its topic is denied.
+const aclTemplate = `# Who may use which topics; see docs/guides/secure.md. Comments need a line of their own.
+
+# Every user may publish to all topics, and read those that start with its name, such as device/config.
+pattern write #
+pattern read %u/#
+
+# For people: reads everything, and may pause the drain in the web UI. Never use it without TLS.
+user admin
+topic readwrite #
+
+# To let a device subscribe to other topics, add lines like these:
+# user device
+# topic read plant/commands/#
 `
 
 const overlayTemplate = `# The options of this gateway. They override those in cistern.toml.
@@ -92,9 +122,10 @@ func isSiteDir(dir string) bool {
 	return err == nil
 }
 
-// createSiteDir creates the directory of a new site.
+// createSiteDir creates the directory of a new site, or starts over if that was interrupted.
 func createSiteDir(dir string, brokers []string) error {
-	if existing, _ := os.ReadDir(dir); len(existing) > 0 {
+	s := &siteDir{dir: dir}
+	if existing, _ := os.ReadDir(dir); len(existing) > 0 && !s.isUnused() {
 		return fmt.Errorf("%s is not empty, and has no %s: pass another directory with --site", dir, config.MainFile)
 	}
 	operatorKey, _ := operator.DefaultPath()
@@ -106,30 +137,44 @@ func createSiteDir(dir string, brokers []string) error {
 	if err != nil {
 		return err
 	}
-	key, err := sitekey.Generate()
+	files, err := newSiteFiles()
 	if err != nil {
 		return err
 	}
-	password := strings.ToLower(rand.Text())
-	hash, err := users.Hash(password, true)
-	if err != nil {
+	if err := atomicfile.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	if err := atomicfile.MkdirAll(filepath.Join(dir, gatewaysDir), 0o700); err != nil {
+	if err := os.WriteFile(s.path(unusedFile), nil, 0o600); err != nil { // first, and without a temporary file: see above
 		return err
 	}
-	for name, content := range map[string]string{
-		setup.KeyFile: string(key.Line()),
-		usersFile:     deviceUser + ":" + hash + "\n",
-		passwordFile:  password + "\n",
-		unusedFile:    "",
-		".gitignore":  gitignore,
-	} {
-		if err := atomicfile.WriteBytes(filepath.Join(dir, name), []byte(content)); err != nil {
+	for name, content := range files {
+		if err := atomicfile.WriteBytes(s.path(name), []byte(content)); err != nil {
 			return err
 		}
 	}
-	return atomicfile.WriteBytes(filepath.Join(dir, config.MainFile), text) // last: see isSiteDir
+	if err := errors.Join(s.createCA(), s.createPlaceholder()); err != nil {
+		return err
+	}
+	return atomicfile.WriteBytes(s.path(config.MainFile), text) // last: see isSiteDir
+}
+
+// newSiteFiles returns the site key, the users and the other small files of a new site, by name.
+func newSiteFiles() (map[string]string, error) {
+	key, err := sitekey.Generate()
+	if err != nil {
+		return nil, err
+	}
+	files := map[string]string{setup.KeyFile: string(key.Line()), aclFile: aclTemplate, ".gitignore": gitignore}
+	for _, user := range []string{adminUser, deviceUser} {
+		password := strings.ToLower(rand.Text())
+		hash, err := users.Hash(password, true)
+		if err != nil {
+			return nil, err
+		}
+		files[usersFile] += user + ":" + hash + "\n"
+		files[user+passwordSuffix] = password + "\n"
+	}
+	return files, nil
 }
 
 func openSiteDir(dir string) (*siteDir, error) {
@@ -160,6 +205,10 @@ func (s *siteDir) overlay(gateway string) string {
 	return filepath.Join(s.dir, gatewaysDir, gateway+".toml")
 }
 
+func (s *siteDir) certificateDir(gateway string) string {
+	return filepath.Join(s.dir, gatewaysDir, gateway+".tls")
+}
+
 // load returns the results of [config.LoadForSDCard] for a gateway, which need not have an overlay yet.
 func (s *siteDir) load(gateway string) (config.Config, map[string]string, error) {
 	if !slices.Contains(s.gateways, gateway) {
@@ -176,35 +225,45 @@ func (s *siteDir) unusedName() string {
 	}
 }
 
-// register records that a card is made for a gateway. If undo fails, the site has a name too many, or its next
-// card needs --first.
-func (s *siteDir) register(gateway string) (id card.Identity, undo func(), err error) {
-	id = card.Identity{Site: s.fingerprints[0], Gateway: gateway, FirstOfName: !slices.Contains(s.gateways, gateway)}
-	if id.FirstOfName {
-		if err := atomicfile.MkdirAll(s.path(gatewaysDir), 0o700); err != nil {
-			return id, nil, err
-		}
-		if err := atomicfile.WriteBytes(s.overlay(gateway), fmt.Appendf(nil, overlayTemplate, gateway)); err != nil {
-			return id, nil, err
-		}
-		s.gateways = append(s.gateways, gateway)
+// register records the name of a gateway.
+func (s *siteDir) register(gateway string) error {
+	if slices.Contains(s.gateways, gateway) {
+		return nil
 	}
-	id.FirstOfSite = os.Remove(s.path(unusedFile)) == nil
-	undo = func() {
-		if id.FirstOfName {
-			s.forget(gateway)
-		}
-		if id.FirstOfSite {
-			_ = atomicfile.WriteBytes(s.path(unusedFile), nil)
-		}
+	if err := atomicfile.MkdirAll(s.path(gatewaysDir), 0o700); err != nil {
+		return err
 	}
-	return id, undo, atomicfile.SyncDir(s.dir)
+	s.gateways = append(s.gateways, gateway)
+	return atomicfile.WriteBytes(s.overlay(gateway), fmt.Appendf(nil, overlayTemplate, gateway))
+}
+
+// claimFirst reports whether the card with this token is the site's first, now or since an interrupted run. It takes
+// one rename, so no two cards can both succeed.
+func (s *siteDir) claimFirst(token string) (isFirst bool, err error) {
+	claim := s.path(firstCardPrefix + token)
+	if err := os.Rename(s.path(unusedFile), claim); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return false, err
+	}
+	_, err = os.Stat(claim)
+	return err == nil, atomicfile.SyncDir(s.dir)
+}
+
+// endClaim passes the claim of a card that could not be written on to the next card, and otherwise deletes it. Most
+// cards have none. If this fails, the next card may need --first.
+func (s *siteDir) endClaim(token string, isWritten bool) {
+	claim := s.path(firstCardPrefix + token)
+	if isWritten {
+		_ = os.Remove(claim)
+	} else {
+		_ = os.Rename(claim, s.path(unusedFile))
+	}
 }
 
 // forget frees the name of a gateway that never ran, unless the operator has edited its overlay.
 func (s *siteDir) forget(gateway string) {
 	if text, _ := os.ReadFile(s.overlay(gateway)); string(text) == fmt.Sprintf(overlayTemplate, gateway) {
 		_ = os.Remove(s.overlay(gateway))
+		_ = os.RemoveAll(s.certificateDir(gateway))
 	}
 }
 
@@ -221,19 +280,6 @@ func (s *siteDir) setBrokers(brokers []string) error {
 
 func withBrokers(text []byte, brokers []string) ([]byte, error) {
 	return service.Set(text, "uplink.kafka.brokers", brokers)
-}
-
-// checkBrokers returns an error unless a gateway could connect to each address.
-func checkBrokers(brokers []string) error {
-	for _, broker := range brokers {
-		if err := checkOption("uplink.kafka.brokers", []string{broker}); err != nil {
-			return fmt.Errorf("the Kafka address: %w", err)
-		}
-		if admission.IsLoopback(broker) {
-			return fmt.Errorf("on the gateway, %s would be the gateway itself: use the address that Kafka has on the network", broker)
-		}
-	}
-	return nil
 }
 
 // checkName returns an error unless name is a valid host name, or "".

@@ -5,51 +5,74 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"strings"
 
 	"cistern/agent/config"
+	"cistern/agent/site/setup"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/netutil/admission"
 	"cistern/gossip/base/human"
+	"cistern/gossip/metadata"
 )
+
+// address returns the name or the static address at which the gateway can be reached.
+func (c *command) address(conf *config.Config) string {
+	if static, err := netip.ParsePrefix(conf.Machine.Address); err == nil {
+		return static.Addr().String()
+	}
+	return c.name + ".local"
+}
 
 // printSummary says what the card will do, and how to use its gateway.
 func (c *command) printSummary(conf *config.Config) {
-	host := c.name + ".local"
-	if static, err := netip.ParsePrefix(conf.Machine.Address); err == nil {
-		host = static.Addr().String()
-	}
 	if c.startsSite { // not before: a copy with unusedFile could start the site again
 		operatorKey, _ := operator.DefaultPath()
 		c.printf("\nYou need the site's directory for every later card, and your operator key to manage it.\n")
 		c.printf("Keep a copy of both in a safe place:\n    %s\n    %s\n", c.site.dir, operatorKey)
 	}
-	c.printf("\nThe card is the gateway %s of the site %s. Its address is %s.\n", c.name, conf.Gateway.Site, host)
-	c.printRole()
+	c.printf("\nThe card is the gateway %s of the site %s. Its address is %s.\n", c.name, conf.Gateway.Site, c.address(conf))
+	c.printUpstream(conf)
+	c.printRole(conf)
 	if c.drive.MayIgnoreTrigger {
 		c.printf("Warning: the card seems to have booted without Cistern, and may ignore the new files. If so, run on it:\n")
 		c.printf("    sudo sh /boot/firmware/cistern/setup\n")
 	}
-	c.printf("Eject it, and boot the Pi from it. Anyone with the card can read the site's keys.\n")
-	user, password := c.site.deviceLogin(conf)
-	if port := plainMQTTPort(conf); port != "" {
-		c.printf("\nPublish a reading:\n    mosquitto_pub -h %s -p %s -u %s -P %s -q 1 -t plant/temp -m 21.5\n", host, port, user, password)
-	}
-	c.printWebUI(conf, host)
+	c.printf("Eject it, and boot the Pi from it. Anyone with the card can read the site's keys.\n\n")
+	c.printPublish(conf)
+	c.printWebUI(conf)
 	if len(conf.Uplink.Kafka.Brokers) > 0 {
 		c.printf("Check that Kafka has every reading:\n    go run ./agent/cistern verify --config %s\n", quote(c.site.path(config.MainFile)))
 	}
+	if len(c.otherGateways()) >= 2 {
+		c.printFailover(conf)
+	}
 }
 
-func (c *command) printRole() {
+func (c *command) printUpstream(conf *config.Config) {
+	if stream, _ := conf.Stream(metadata.DefaultStream); conf.TopicOf(stream) != "" {
+		c.printf("Its records go to the Kafka topic %s.\n", conf.TopicOf(stream))
+	}
+	switch {
+	case c.upstreamFailed:
+		c.printf("The check above has failed. If the gateway fails in the same way, its records wait on the card.\n")
+	case conf.Uplink.Upstream() == config.UpstreamNone:
+		c.printf("It has no upstream yet. To add one, repeat this command with Kafka's address.\n")
+	}
+}
+
+func (c *command) printRole(conf *config.Config) {
 	others := c.otherGateways()
 	switch {
-	case c.first && len(others) > 0:
-		c.printf("It starts the site again. If another card still has the site's data (%s), there would be\n", human.Names(others))
-		c.printf("two sites: in that case, repeat this command without --first before you boot it.\n")
+	case c.startsSite && !c.isFirstOfSite:
+		c.printRestart(conf)
+		if len(others) > 0 {
+			c.printf("If another card still has the site's data (%s), there would be two sites: in that case,\n", human.Names(others))
+			c.printf("repeat this command without --first before you boot it.\n")
+		}
 	case c.startsSite:
-		c.printf("It works by itself. Two more cards from this command make the site fault-tolerant.\n")
+		c.printf("It works by itself. For failover, make two more cards with this command.\n")
 	case c.drive.IsInstalled:
 		c.printf("It gets this config and version at its next boot, and keeps its records.\n")
 	case len(others) == 0:
@@ -63,45 +86,82 @@ func (c *command) printRole() {
 	}
 }
 
-func (c *command) printWebUI(conf *config.Config, host string) {
-	listen, port, err := net.SplitHostPort(conf.Status.HTTP)
-	if err != nil {
-		return // the web UI is off
+// printRestart says what a site has when --first starts it again.
+func (c *command) printRestart(conf *config.Config) {
+	names := "none"
+	if file, err := users.Open(conf.MQTT.PasswordFile); err == nil && len(file.Names()) > 0 {
+		names = human.Names(file.Names())
 	}
-	if !admission.IsLoopback(conf.Status.HTTP) {
-		c.printf("Open the web UI, and log in as the same user:\n    https://%s:%s\n", host, port)
-		return
-	}
-	scheme := "http"
-	if conf.Status.CertFile != "" {
-		scheme = "https"
-	}
-	c.printf("Open the web UI at %s://localhost:%s while this runs, and log in as the same user:\n", scheme, port)
-	c.printf("    ssh -N -L %s:%s %s@%s\n", port, net.JoinHostPort(listen, port), c.imager.login(), host)
-	c.printf("  Without SSH: enable http in %s, and repeat this command.\n", c.site.path(config.MainFile))
+	c.printf("It starts the site again, with the config, the ACL and the users (%s) in %s.\n", names, c.site.dir)
+	c.printf("Warning: changes made with `cistern user` and `cistern config` are lost, so these users' old passwords\n")
+	c.printf("work again, even if you have revoked them. Repeat the changes, or run `cistern restore` with a backup.\n")
 }
 
-// plainMQTTPort returns the port of a listener on the network that needs no TLS, or "".
-func plainMQTTPort(conf *config.Config) string {
-	for _, l := range conf.MQTT.Listeners {
-		isPlain := l.CertFile == "" && !l.WebSocket
-		if isPlain && !l.Loopback() {
-			_, port, _ := net.SplitHostPort(l.Address) // the config is valid
-			return port
+// printPublish prefers a listener with TLS.
+func (c *command) printPublish(conf *config.Config) {
+	var secure, plain string // the flags for a listener, and a port
+	for _, l := range slices.Backward(conf.MQTT.Listeners) {
+		_, port, _ := net.SplitHostPort(l.Address) // the config is valid
+		switch {
+		case l.Loopback() || l.WebSocket || l.NeedsCertificate():
+		case l.CertFile == "":
+			plain = port
+		case c.site.usesCA(l.CertFile):
+			secure = "-p " + port + " --cafile " + quote(c.site.path(caFile))
+		default:
+			secure = "-p " + port + " --cafile CA_FILE"
 		}
 	}
-	return ""
+	user, password := c.site.login(conf, deviceUser)
+	publish := func(listener string) {
+		c.printf("Publish a reading:\n    mosquitto_pub -h %s %s -u %s -P %s -q 1 -t plant/temp -m 21.5\n", c.address(conf), listener, user, password)
+	}
+	switch {
+	case secure != "" && plain != "":
+		publish(secure)
+		c.printf("  A sensor without TLS can use port %s, where others on the network can read its password.\n", plain)
+	case secure != "":
+		publish(secure)
+	case plain != "":
+		publish("-p " + plain)
+	}
 }
 
-// deviceLogin returns the user that the site was created with, or placeholders if its password no longer works.
-func (s *siteDir) deviceLogin(conf *config.Config) (user, password string) {
-	text, _ := os.ReadFile(s.path(passwordFile))
+func (c *command) printWebUI(conf *config.Config) {
+	_, port, err := net.SplitHostPort(conf.Status.HTTP)
+	if err != nil || admission.IsLoopback(conf.Status.HTTP) {
+		return // the operator has closed it
+	}
+	user, password := c.site.login(conf, adminUser)
+	c.printf("Open the web UI, and log in as %s with the password %s:\n    https://%s:%s\n", user, password, c.address(conf), port)
+	if c.site.usesCA(conf.Status.CertFile) {
+		c.printf("  Your browser warns until you import the CA, %s.\n", c.site.path(caFile))
+	}
+}
+
+// printFailover says how devices can follow a failover. The site can't choose an address by itself, since that might
+// be in the DHCP server's range.
+func (c *command) printFailover(conf *config.Config) {
+	c.printf("\nDevices that connect to one gateway stop when it does. ")
+	if vip := conf.Site.VIP(); vip.IsValid() {
+		c.printf("Connect them to the virtual IP, %s.\n", vip.Addr())
+		return
+	}
+	c.printf("Once the cards have booted, give the site a\nvirtual IP, unless it has one. ADDRESS must be unused, in the Pis' network, and outside the DHCP range:\n")
+	c.printf("    go run ./agent/cistern config set site.virtual_ip=ADDRESS/24 --gateway %s --key-file %s\n", c.address(conf), quote(c.site.path(setup.KeyFile)))
+	c.printf("Then connect your devices to %s, its name in mDNS and in the certificates.\n", conf.VIPName())
+	c.printf("A device without mDNS connects to ADDRESS, and with TLS expects that name.\n")
+}
+
+// login returns a user that the site was created with, or placeholders if its password no longer works.
+func (s *siteDir) login(conf *config.Config, name string) (user, password string) {
+	text, _ := os.ReadFile(s.path(name + passwordSuffix))
 	password = strings.TrimSpace(string(text))
 	file, err := users.Watch(conf.MQTT.PasswordFile)
-	if err != nil || users.NewVerifier(file).Authenticate(context.Background(), netip.Addr{}, deviceUser, []byte(password)) != nil {
+	if err != nil || users.NewVerifier(file).Authenticate(context.Background(), netip.Addr{}, name, []byte(password)) != nil {
 		return "USER", "PASSWORD"
 	}
-	return deviceUser, password
+	return name, password
 }
 
 // quote protects the spaces in a path, in the shells of Unix and of Windows alike.

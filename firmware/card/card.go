@@ -17,7 +17,6 @@ package card
 import (
 	"bytes"
 	_ "embed"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -61,6 +60,9 @@ type Identity struct {
 
 	FirstOfSite bool `json:"first_of_site"` // it was the site's first card, and its setup has not succeeded yet
 	FirstOfName bool `json:"first_of_name"` // it was the gateway's first card, and has not booted yet
+
+	// Token marks a card between [Drive.Begin] and the end of [Drive.Write]. It is random.
+	Token string `json:"token,omitempty"`
 }
 
 // Drive is the mounted FAT partition of an SD card.
@@ -105,8 +107,14 @@ func Open(dir string) (*Drive, error) {
 	// The first boot removes the word "resize" from the kernel's command line.
 	hasBooted := !slices.Contains(strings.Fields(string(kernelLine)), "resize")
 	d.MayIgnoreTrigger = hasBooted && len(existing) == 0
-	d.IsInstalled = d.Identity != Identity{} && (hasBooted || !d.has(setupFile))
-	d.Identity.FirstOfSite = d.Identity.FirstOfSite && d.has(firstFile)
+	// The setup script deletes its files, but they are also missing if Write was interrupted.
+	isInterrupted := d.Identity.Token != ""
+	hasSetupRun := !d.has(setupFile) && (hasBooted || !isInterrupted)
+	if hasSetupRun {
+		d.Identity.Token = ""
+	}
+	d.IsInstalled = d.Identity != Identity{} && (hasBooted || hasSetupRun)
+	d.Identity.FirstOfSite = d.Identity.FirstOfSite && !hasSetupRun && (isInterrupted || d.has(firstFile))
 	d.Identity.FirstOfName = d.Identity.FirstOfName && !d.IsInstalled
 	d.Architectures = d.architectures()
 	return d, nil
@@ -142,6 +150,9 @@ type Content struct {
 	First []byte
 }
 
+// Begin stores an identity with a token, and changes nothing else. If Write is interrupted, the next Open finds it.
+func (d *Drive) Begin(id Identity) error { return atomicfile.WriteJSON(d.path(identityFile), id) }
+
 // Write adds c to the SD card, replacing the directory from any earlier Write. If it fails, the next boot
 // installs nothing.
 func (d *Drive) Write(c Content) error {
@@ -149,14 +160,15 @@ func (d *Drive) Write(c Content) error {
 	if err != nil {
 		return err
 	}
-	if err := d.replace(files); err != nil {
+	c.Identity.Token = ""
+	if err := d.replace(files, c.Identity); err != nil {
 		_ = os.RemoveAll(d.path(installDir)) // it may have keys; err is the cause if this fails too
 		return err
 	}
 	return nil
 }
 
-// read returns the contents of every file except the setup script, keyed by name on the partition.
+// read returns the contents of every file except the setup script and the identity, keyed by name on the partition.
 func (c *Content) read() (files map[string][]byte, err error) {
 	paths := map[string]string{}
 	folded := map[string]string{}
@@ -174,9 +186,6 @@ func (c *Content) read() (files map[string][]byte, err error) {
 		paths[installDir+"/site/"+name] = file
 	}
 	files = map[string][]byte{triggerFile: []byte(trigger)}
-	if files[identityFile], err = json.Marshal(c.Identity); err != nil {
-		return nil, err
-	}
 	if c.First != nil {
 		files[firstFile] = c.First
 	}
@@ -203,8 +212,8 @@ func isValidName(name string) bool {
 	return fs.ValidPath(name) && !strings.HasPrefix(path.Base(name), "._")
 }
 
-// replace writes the setup script last, so that an SD card that is pulled too early installs nothing.
-func (d *Drive) replace(files map[string][]byte) error {
+// replace writes the setup script after the files that it needs, so that an SD card that is pulled too early installs nothing.
+func (d *Drive) replace(files map[string][]byte, id Identity) error {
 	if err := os.RemoveAll(d.path(installDir)); err != nil {
 		return err
 	}
@@ -213,7 +222,10 @@ func (d *Drive) replace(files map[string][]byte) error {
 			return err
 		}
 	}
-	return d.write(setupFile, setup)
+	if err := d.write(setupFile, setup); err != nil {
+		return err
+	}
+	return atomicfile.WriteJSON(d.path(identityFile), id)
 }
 
 func (d *Drive) write(name string, content []byte) error {
