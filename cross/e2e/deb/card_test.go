@@ -5,7 +5,6 @@ package deb
 import (
 	"fmt"
 	"regexp"
-	"strings"
 	"testing"
 )
 
@@ -29,7 +28,8 @@ func TestCard(t *testing.T) {
 	if log := c.awaitSetup(); log != "" {
 		t.Fatal(log)
 	}
-	c.checkOutput("systemctl is-enabled cistern; hostname; getent hosts gateway-1; ls /run/imager-was-here; nmcli -g NAME connection; cat /etc/systemd/timesyncd.conf.d/*",
+	c.awaitCloudInit()
+	c.checkOutput("systemctl is-enabled cistern; hostname; getent hosts gateway-1; id anna; nmcli -g NAME connection; cat /etc/systemd/timesyncd.conf.d/*",
 		"enabled\ngateway-1\n127.0.1.1", "plant\n", "NTP="+workstationAddress)
 	c.checkOutput("systemctl cat cistern", "SupplementaryGroups=gpio")
 	c.checkOutput("systemd-analyze cat-config systemd/system.conf", "\nRuntimeWatchdogSec=15\n")
@@ -73,7 +73,7 @@ func TestInterruptedSetup(t *testing.T) {
 	d := newWorkstation(t)
 	d.serveDHCP()
 	c := newContainer(d, 1)
-	putFiles(t, c.drive(), map[string]string{"user-data": "#cloud-config\n"})
+	putFiles(t, c.drive(), stockFiles)
 	c.card(debFile(t, older, "amd64"))
 	for _, file := range []string{"usr/bin/cistern.dpkg-new", "usr/bin/cistern", "etc/cistern/site.key", "var/lib/cistern/site.json", "boot/firmware/cistern/installed"} {
 		c.boot(true)
@@ -136,7 +136,7 @@ func TestCardsFormOneSite(t *testing.T) {
 	newCard := func(flags ...string) (*container, string) {
 		cards++
 		c := newContainer(d, cards)
-		putFiles(t, c.drive(), map[string]string{"user-data": fmt.Sprintf("#cloud-config\nhostname: pi\nusers: [{name: anna, ssh_authorized_keys: [%q]}]\n", strings.TrimSpace(key))})
+		putFiles(t, c.drive(), imagerCard("pi", key))
 		return c, c.card(deb, flags...)
 	}
 	const siteID = `cistern status --json | sed -n '/^  "site": {/,$ s/^    "id": //p' | head -1`
