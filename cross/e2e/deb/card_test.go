@@ -129,14 +129,11 @@ func TestCardsFormOneSite(t *testing.T) {
 	deb := debFile(t, older, "amd64")
 	d := newWorkstation(t)
 	d.serveDHCP()
-	laptop := newContainer(d, 0)
-	laptop.boot(true)
-	key := laptop.run(`ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519; echo StrictHostKeyChecking no >/root/.ssh/config; cat /root/.ssh/id_ed25519.pub`)
 	cards := 0
 	newCard := func(flags ...string) (*container, string) {
 		cards++
 		c := newContainer(d, cards)
-		putFiles(t, c.drive(), imagerCard("pi", key))
+		putFiles(t, c.drive(), imagerCard("pi", nobodysKey))
 		return c, c.card(deb, flags...)
 	}
 	const siteID = `cistern status --json | sed -n '/^  "site": {/,$ s/^    "id": //p' | head -1`
@@ -144,6 +141,7 @@ func TestCardsFormOneSite(t *testing.T) {
 	t.Log("the second card boots before the first")
 	first, firstOut := newCard()
 	second, secondOut := newCard()
+	laptop := newLaptopContainer(d)
 	second.boot(true)
 	second.run(until(waitsForSite))
 	second.kill()
@@ -154,14 +152,23 @@ func TestCardsFormOneSite(t *testing.T) {
 	site := first.checkOutput(siteID, `"`)
 	laptop.run(until("getent hosts pi.local"))
 	laptop.run(printed(t, firstOut, "mosquitto_pub"))
-	const login = " -u device:"
-	password := d.run("tr -d '\\n' <plant-7/device.password")
-	laptop.run("systemd-run " + printed(t, firstOut, "ssh"))
-	laptop.checkOutput(until("curl -sf"+login+password+" 'http://localhost:7612/api/v1/topics/messages?topic=plant/temp'"), "21.5")
-	laptop.runFailing("curl -s http://pi.local:7612")
+	curl := func(user string) string {
+		return fmt.Sprintf("curl -s --cacert %s/ca.pem -u %s:%s ", d.site, user, d.run("tr -d '\\n' <plant-7/"+user+".password"))
+	}
+	webUI := printed(t, firstOut, "https://")
+	history := "'" + webUI + "/api/v1/topics/messages?topic=plant/temp'"
+	pause := `-w '%{http_code}' -d '{"partition":-1,"on":true}' ` + webUI + "/api/v1/drain/pause"
+	laptop.checkOutput(curl("admin")+history, "21.5")
+	laptop.checkOutput("curl -sk -w '%{http_code}' "+webUI+"/metrics", "401")
 
-	t.Log("two more cards join it, the last with the web UI on the network")
-	d.run("sed -i 's/^# http = /http = /' plant-7/cistern.toml")
+	t.Log("the password of a sensor without TLS can publish, but gives no access to the site")
+	laptop.run("mosquitto_pub -h pi.local -u device -P " + d.run("tr -d '\\n' <plant-7/device.password") + " -q 1 -t plant/temp -m 22")
+	laptop.runFailing(curl("device") + history + " | grep 21.5")
+	laptop.checkOutput(curl("device")+pause, "403")
+	laptop.checkOutput(curl("admin")+pause, "200")
+	d.run("cistern drain resume --gateway pi.local")
+
+	t.Log("two more cards join it")
 	third, thirdOut := newCard()
 	second.boot(true)
 	third.boot(true)
@@ -170,9 +177,7 @@ func TestCardsFormOneSite(t *testing.T) {
 		c.checkOutput(until("cistern partitions | grep '^mqtt/0 .* 3 of 3'")+"; "+siteID, site)
 		laptop.run(printed(t, out, "mosquitto_pub"))
 	}
-	webUI := printed(t, thirdOut, "https://")
-	laptop.checkOutput("curl -sk"+login+password+" "+webUI, "<title>Cistern</title>")
-	laptop.checkOutput("curl -sk -w '%{http_code}' "+webUI+"/metrics", "401")
+	laptop.checkOutput(curl("admin")+printed(t, thirdOut, "https://"), "<title>Cistern</title>")
 
 	t.Log("the first gateway loses its data while the others are off")
 	second.kill()
@@ -190,5 +195,5 @@ func TestCardsFormOneSite(t *testing.T) {
 	replacement.checkOutput(until("cistern partitions | grep '^mqtt/0 .* 3 of 3'")+"; "+siteID, site)
 	laptop.run("systemctl restart avahi-daemon; " + until("getent hosts pi.local")) // it remembers the previous address
 	laptop.run(printed(t, replacementOut, "mosquitto_pub"))
-	replacement.checkOutput("cistern tail plant/temp --from beginning --follow=false | wc -l", "4\n")
+	replacement.checkOutput("cistern tail plant/temp --from beginning --follow=false | wc -l", "5\n")
 }

@@ -123,7 +123,9 @@ runcmd:
 const stockKernelLine = "console=serial0,115200 console=tty1 root=PARTUUID=041bba91-02 rootfstype=ext4 fsck.repair=yes rootwait resize"
 
 // imagerFiles are those of a card that nobody logs in to.
-var imagerFiles = imagerCard("from-imager", "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA anna@laptop")
+var imagerFiles = imagerCard("from-imager", nobodysKey)
+
+const nobodysKey = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA anna@laptop"
 
 // stockFiles replace imagerFiles on a card without any customization. The image's comments are left out.
 var stockFiles = map[string]string{
@@ -274,9 +276,15 @@ func (c *container) drive() string { return filepath.Join(c.root, "boot/firmware
 // card then adds the package deb.
 func (c *container) card(deb string, flags ...string) string {
 	c.t.Helper()
+	return c.cardWith(deb, brokerAddress+" "+strings.Join(flags, " "))
+}
+
+// cardWith is like card, but passes Kafka's address only if it is in args.
+func (c *container) cardWith(deb, args string) string {
+	c.t.Helper()
 	debsMu.Lock()
 	defer debsMu.Unlock()
-	out := c.workstation.run(fmt.Sprintf("cd %s; go run ./cross/card %s %s --site %s %s", clone, c.drive(), brokerAddress, c.workstation.site, strings.Join(flags, " ")))
+	out := c.workstation.run(fmt.Sprintf("cd %s; go run ./cross/card %s %s --site %s", clone, c.drive(), args, c.workstation.site))
 	tool(c.t, "cp", deb, c.drive()+"/cistern/cistern_amd64.deb")
 	return out
 }

@@ -33,7 +33,8 @@ func TestThreeSteps(t *testing.T) {
 // threeSteps makes the board reachable at the loopback address ip.
 func threeSteps(t *testing.T, arch, ip string) {
 	t.Parallel()
-	kafka, port := startApacheKafka(t)
+	kafka, address := startApacheKafka(t, func(port string) string { return "kafka.example.com:" + port })
+	_, port, _ := net.SplitHostPort(address)
 	l := newLaptop(t, "127.0.0.1 kafka.example.com\n"+ip+" from-imager.local\n")
 	drive := t.TempDir()
 	putFiles(t, drive, imagerFiles)
@@ -54,6 +55,7 @@ func threeSteps(t *testing.T, arch, ip string) {
 
 	b := newBoard(t, image, "root=/dev/vda2 systemd.default_device_timeout_sec=600 systemd.default_timeout_start_sec=600")
 	b.ports[mqttPort] = ip + ":1883"
+	b.ports[8883] = ip + ":8883"
 	b.boot()
 	b.run(until("[ ! -e /boot/firmware/cistern ] || systemctl -q is-failed cistern-card") + "; ! cat /boot/firmware/cistern/log.txt")
 	b.checkOutput(awaitReady+"; dpkg -s cistern", "Architecture: "+arch)
@@ -78,7 +80,7 @@ func threeSteps(t *testing.T, arch, ip string) {
 
 	var readings []string
 	result, err := ledger.Compare(func(visit func(topic string, payload []byte)) error {
-		return fakekafka.NewReader(kafka.Addr()).Each(within(t, maxStep), stream, func(r fakekafka.Record) {
+		return fakekafka.NewReader(kafka.Addr()).Each(within(t, maxStep), "cistern-site."+stream, func(r fakekafka.Record) {
 			if r.Key == "plant/temp" {
 				readings = append(readings, string(r.Value))
 			} else {
@@ -107,25 +109,26 @@ func untilKnown(verify string) string {
 	return "until out=$(" + verify + " 2>&1); do case $out in *'exit status 8') sleep 5;; *) echo \"$out\"; exit 1;; esac; done; echo \"$out\""
 }
 
-// startApacheKafka returns a broker, and the port at which it also listens as kafka.example.com.
-func startApacheKafka(t *testing.T) (b *apachekafka.Broker, port string) {
+// startApacheKafka returns a broker, and the address of its listener for gateways. advertise returns what they are told
+// to connect to, given that listener's port.
+func startApacheKafka(t *testing.T, advertise func(port string) string) (b *apachekafka.Broker, address string) {
 	libs, err := apachekafka.FetchLibs(t.Context(), clone+"/build/kafka", t.Logf)
 	must(t, err)
 	b, err = apachekafka.NewBroker(t.Context(), libs, apachekafka.Options{Dir: t.TempDir()})
 	must(t, err)
 	t.Cleanup(b.Kill)
-	address, err := rig.FreeAddress()
+	address, err = rig.FreeAddress()
 	must(t, err)
-	_, port, _ = net.SplitHostPort(address)
+	_, port, _ := net.SplitHostPort(address)
 	properties := map[string]string{
 		"listeners":                      b.Listeners() + ",PLANT://" + address,
-		"advertised.listeners":           "PLAINTEXT://" + b.Addr() + ",PLANT://kafka.example.com:" + port,
+		"advertised.listeners":           "PLAINTEXT://" + b.Addr() + ",PLANT://" + advertise(port),
 		"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,PLANT:PLAINTEXT",
 	}
 	maps.Copy(properties, apachekafka.LongSessions)
 	must(t, b.SetProperties(properties))
 	must(t, b.Start(t.Context()))
-	return b, port
+	return b, address
 }
 
 // laptop runs commands in the clone, with a home directory and host names of its own.
