@@ -82,8 +82,10 @@ func TestDevicesFailOver(t *testing.T) {
 	pis[owner].boot(true)
 	for _, pi := range pis {
 		pi.awaitReady()
-		pi.run("cistern drain --until-empty; " + until("cistern status | grep -q '^All is well'"))
+		pi.run(until("cistern status | tr '\n' ' ' | grep -q '^All is well.* 0 in backlog'"))
 	}
+	report := d.run("cd " + clone + "; " + untilKnown(printed(t, out, "go run ./agent/cistern verify")))
+	t.Log(report)
 	result, err := ledger.Compare(func(visit func(topic string, payload []byte)) error {
 		return fakekafka.NewReader(kafka).Each(within(t, maxStep), siteDir+"."+stream, func(r fakekafka.Record) {
 			if r.Key != "plant/temp" {
@@ -96,8 +98,7 @@ func TestDevicesFailOver(t *testing.T) {
 	if !result.OK() || result.Acked != int64(len(readings.Readings)) {
 		t.Errorf("got %+v, want each of the %d readings acknowledged, and in Kafka once and in order", result, len(readings.Readings))
 	}
-	verify := untilKnown(printed(t, out, "go run ./agent/cistern verify"))
-	t.Log(d.run("cd "+clone+"; "+verify, siteDir, " "+human.Count(result.Arrived+2)+" "))
+	checkContains(t, "cistern verify", report, []string{siteDir, " " + human.Count(result.Arrived+2) + " "})
 }
 
 // serveApacheKafka runs a broker at brokerAddress, and returns its address on this host.
