@@ -47,3 +47,31 @@ func TestBridgeErrors(t *testing.T) {
 		"other scheme":      {valid + "fallback_urls = ['mqtts://b']", `whose scheme differs from the scheme of url`},
 	})
 }
+
+// TLS options next to a URL without TLS must not pass for an encrypted connection.
+func TestTLSOptionsNeedATLSURL(t *testing.T) {
+	brokers := map[string]string{"bridge[0]": bridgeTable + "topics = ['a']\n", "uplink.mqtt": "[uplink.mqtt]\nurl = 'mqtt://h:8883'\n"}
+	cases := map[string]errorCase{}
+	for path, broker := range brokers {
+		header := "[" + strings.TrimSuffix(path, "[0]") + ".tls]\n"
+		for _, options := range []string{
+			header, header + "ca_file = 'ca'", header + "cert_file = 'c'\nkey_file = 'k'", header + "min_version = '1.3'",
+			"tls.server_name = 'n'", "tls = { ca_file = 'ca' }",
+		} {
+			cases[path+" "+options] = errorCase{broker + options, path + ".tls: has no effect with this url"}
+			_, err := Parse("f", []byte(strings.Replace(broker, "mqtt://", "mqtts://", 1)+options))
+			await.NoError(t, err)
+		}
+		_, err := Parse("f", []byte(broker+header+"ca_file = ''\nmin_version = '1.2'"))
+		await.NoError(t, err)
+		for _, scheme := range []string{"tcp", "ssl", "ws", "wss"} {
+			cases[path+" "+scheme] = errorCase{strings.Replace(broker, "mqtt:", scheme+":", 1), path + ".url: is"}
+		}
+	}
+	cases["skip_hostname_check"] = errorCase{brokers["bridge[0]"] + "tls.skip_hostname_check = true", "start url with mqtts://"}
+	cases["token_url"] = errorCase{
+		"[uplink.kafka.sasl]\nmechanism = 'OAUTHBEARER'\nuser = 'u'\npassword_file = 'p'\ntoken_url = 'http://h/token'\nca_file = 'ca'",
+		"uplink.kafka.sasl.ca_file: has no effect with this token_url",
+	}
+	checkErrors(t, cases)
+}

@@ -413,6 +413,8 @@ func (d *document) validateSASL(k *Kafka) {
 		httpURL := err == nil && (u.Scheme == "https" || u.Scheme == "http")
 		d.require(httpURL && u.User == nil && u.Host != "", path+".token_url", "",
 			`must look like "https://login.example.com/oauth2/token", without user and password`)
+		d.require(s.CAFile == "" || !httpURL || u.Scheme == "https", path+".ca_file", "start token_url with https://, or remove ca_file",
+			"has no effect with this token_url: the client secret would not be encrypted")
 	}
 	for _, e := range s.Extensions {
 		d.require(saslExtension.MatchString(e), path+".extensions", "", `has %q; must look like "logicalCluster=lkc-123"`, e)
@@ -457,12 +459,20 @@ func (d *document) validateRemote(path, address, example string) {
 const maxClientID = 256
 
 // validateBroker checks the options for connecting to an MQTT broker. The URL's scheme determines whether TLS
-// is enabled.
+// is enabled, and a TLS table that contradicts it is an error.
 func (d *document) validateBroker(path, address, clientID, user, passwordFile string, t *certs.Client) {
 	d.require(len(clientID) <= maxClientID, path+".client_id", "", "has %d bytes; at most %d are allowed", len(clientID), maxClientID)
 	d.validateTLS(path+".tls", t)
 	t.Enabled = address != "" && d.validateURL(path+".url", address, "mqtt://host:1883", "mqtts://host:8883")
 	d.validateUser(path, user, passwordFile)
+
+	// For Kafka, the table alone enables TLS, even an empty one. Whoever expects that here would send the password
+	// in clear text. Options at their defaults are no such sign: `cistern config show --all` prints them.
+	hasOptions := t.CAFile+t.CertFile+t.KeyFile+t.ServerName != "" || t.SkipHostnameCheck || t.MinVersion == "1.3"
+	isEmptyTable := d.isSet(path+".tls") && !d.hasOptionsIn(path+".tls")
+	if address != "" && !t.Enabled && (hasOptions || isEmptyTable) {
+		d.fail(path+".tls", "start url with mqtts://, or remove this table", "has no effect with this url: the connection would not be encrypted")
+	}
 }
 
 // validateURL reports a URL whose scheme matches neither of the examples plain and encrypted. It returns
