@@ -11,8 +11,10 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/problem"
+	"cistern/bridge/record"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
 )
 
 // userACL is an ACL that lets each user use the topics below its own name, and receive messages below "all".
@@ -93,7 +95,7 @@ func (g *gateway) publishAs(user string, change func(*packet.Publish)) {
 // reserved header.
 func TestReservedHeadersNeedPermission(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "acl")
-	await.NoError(t, os.WriteFile(path, []byte("pattern write #\npattern write %c/#\nuser mirror\ntopic write $kafka/mirror\n"), 0o600))
+	await.NoError(t, os.WriteFile(path, []byte("pattern write #\npattern write %c/#\npattern write %u/#\nuser mirror\ntopic write $kafka/mirror\n"), 0o600))
 	forge := func(p *packet.Publish) {
 		for _, name := range []string{"cistern.replayed", "cistern.source", "cistern.clock", "cistern.future", "mqtt.client"} {
 			p.Properties.AddUserProperty(name, "forged")
@@ -102,6 +104,7 @@ func TestReservedHeadersNeedPermission(t *testing.T) {
 	for _, test := range []struct{ user, client, want string }{
 		{"device", "c", ""},
 		{"device", "$kafka", ""},
+		{"$kafka", "c", ""},
 		{"mirror", "c", "cistern.replayed"},
 	} {
 		g := autoCommit(start(t, func(c *setup) { c.Access = acl.Open(path) }))
@@ -121,6 +124,27 @@ func TestReservedHeadersNeedPermission(t *testing.T) {
 		}
 		if got := strings.Join(kept, " "); got != test.want {
 			t.Errorf("%s as %s: got the headers %q, want %q", test.user, test.client, got, test.want)
+		}
+	}
+}
+
+// Of all reserved headers, only the mark of a copy survives in a message from another broker. Package source checks that one.
+func TestBrokerSetsNoReservedHeaders(t *testing.T) {
+	router, err := NewRouter(nil, func(string) int32 { return 1 }, "site", nil)
+	await.NoError(t, err)
+	p := packet.Publish{Topic: []byte("t")}
+	for _, name := range []string{
+		record.HeaderReplayed, record.HeaderSource, record.HeaderBridge, record.HeaderSnapshot, record.HeaderID, record.HeaderTime, record.HeaderSite,
+		record.HeaderUser, record.HeaderCommand, record.HeaderReceipt, record.HeaderTopic, record.HeaderClient, "cistern.clock", "cistern.future",
+	} {
+		p.Properties.AddUserProperty(name, "forged")
+	}
+	var r batch.Record
+	_, err = router.Map(&p, &r)
+	await.NoError(t, err)
+	for _, h := range r.Headers {
+		if string(h.Value) == "forged" && h.Key != record.HeaderReplayed {
+			t.Errorf("the broker has set %s", h.Key)
 		}
 	}
 }

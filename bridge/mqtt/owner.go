@@ -84,7 +84,7 @@ func (c *conn) hasNoPermissions() bool { return c.permissions != nil && c.permis
 
 // mayMirror reports whether the ACL grants the client [auth.MirrorTopic].
 func (c *conn) mayMirror() bool {
-	if strings.HasPrefix(c.client, "$") { // with `pattern write %c/#`, it would grant that to itself
+	if strings.HasPrefix(c.client, "$") || strings.HasPrefix(c.user, "$") { // with `pattern write %c/#` or %u, it would grant that to itself
 		return false
 	}
 	return c.permissions != nil && c.permissions.MayPublish(auth.MirrorTopic)
