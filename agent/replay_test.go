@@ -265,7 +265,10 @@ func TestReplayThroughAnotherGateway(t *testing.T) {
 			var upstream string
 			if isSource {
 				upstream = mosquittotest.Start(t, "allow_anonymous true").Address
-				second, _ = startReading(t, upstream, "[[stream]]\nname = 'mqtt'\npartitions = 1")
+				second = newAgent(t, bridgeConfig(upstream, "topics = [{ filter = 'plant/#', direction = 'in' }]\n[[stream]]\nname = 'mqtt'\npartitions = 1"))
+				second.useACL(t, "topic readwrite #\nuser "+second.config.Bridges[0].Name+"\ntopic write $kafka/mirror\n")
+				run(t, second)
+				second.awaitInbound(t, func(s *status.BridgeInbound) bool { return len(s.Subscriptions) > 0 })
 			} else {
 				second = newAgent(t, "[[stream]]\nname = 'mqtt'\npartitions = 1")
 				second.allowMirrors(t)
@@ -307,8 +310,12 @@ func TestReplayThroughAnotherGateway(t *testing.T) {
 
 // allowMirrors lets anonymous clients mark their messages as copies.
 func (a *Agent) allowMirrors(t *testing.T) {
+	a.useACL(t, "topic readwrite #\ntopic write $kafka/mirror\n")
+}
+
+func (a *Agent) useACL(t *testing.T, rules string) {
 	a.config.MQTT.ACLFile = filepath.Join(t.TempDir(), "acl")
-	await.NoError(t, os.WriteFile(a.config.MQTT.ACLFile, []byte("topic readwrite #\ntopic write $kafka/mirror\n"), 0o600))
+	await.NoError(t, os.WriteFile(a.config.MQTT.ACLFile, []byte(rules), 0o600))
 }
 
 // payload returns the payload of the next message, which has QoS 1.

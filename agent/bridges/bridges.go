@@ -19,6 +19,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/bridge/auth"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/drain/mqttsink"
 	"cistern/bridge/drain/pace"
@@ -43,6 +44,7 @@ const window = 1024
 type Config struct {
 	File        *config.Config
 	Credentials *certs.CredentialSet
+	ACL         auth.Access // in which a bridge is the user with its name; may be nil
 	Uplink      Uplink
 	Site        Site
 	Retained    Retained
@@ -124,6 +126,9 @@ func New(c Config) (all Bridges, err error) {
 			b.Dial, b.limiter = c.Uplink.Share()
 		}
 		b.Origin = c.Site.Origin
+		if c.ACL != nil {
+			b.Permissions = c.ACL.Permissions(b.Name, "")
+		}
 		all = append(all, b)
 	}
 	return all, nil

@@ -56,7 +56,7 @@ func (r *Router) Map(p *packet.Publish, rec *batch.Record) (metadata.PartitionID
 	var m record.Mapper
 	m.Reuse(rec)
 	opts := r.recordOptions(d, "", "")
-	opts.MayBeCopy = true // otherwise devices here would execute the commands that another site replays to that broker
+	opts.MayBeCopy = true // the caller must check that the broker may send copies
 	*rec = *m.ToRecord(p, &opts, time.Now())
 	return d.partition, nil
 }

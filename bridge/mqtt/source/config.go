@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/topicmap"
@@ -36,6 +37,8 @@ type Config struct {
 
 	Dial   client.Dialer
 	Origin record.Origin // recognizes the site's own messages
+	// Permissions decides only whether the broker may send replayed records; see [auth.MirrorTopic]. If nil, it may not.
+	Permissions auth.Permissions
 }
 
 // clientConfig returns the configuration for a new connection, with the current password and certificates.

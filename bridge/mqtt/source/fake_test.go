@@ -20,6 +20,7 @@ import (
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
@@ -259,7 +260,8 @@ func expectError(t *testing.T, s *Source, text string) {
 	}
 }
 
-// fakeRouter routes all messages to one partition, except those with a topic under bad/.
+// fakeRouter routes all messages to one partition, except those with a topic under bad/. It marks those under
+// replayed/ as copies.
 type fakeRouter struct{}
 
 func (fakeRouter) Map(p *packet.Publish, r *batch.Record) (metadata.PartitionID, error) {
@@ -267,6 +269,9 @@ func (fakeRouter) Map(p *packet.Publish, r *batch.Record) (metadata.PartitionID,
 		return metadata.PartitionID{}, errors.New("no route")
 	}
 	r.Key, r.Value, r.Timestamp = p.Topic, p.Payload, time.Now().UnixMilli()
+	if strings.HasPrefix(string(p.Topic), "replayed/") {
+		r.Headers = append(r.Headers, batch.RecordHeader{Key: record.HeaderReplayed})
+	}
 	return metadata.PartitionID{Stream: metadata.DefaultStream}, nil
 }
 

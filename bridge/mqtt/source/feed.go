@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/pahoconn"
 	"cistern/bridge/record"
@@ -28,6 +29,9 @@ const (
 )
 
 var errTooLarge = fmt.Errorf("larger than %d bytes", maxMessageBytes)
+
+var errReplayed = errors.New("it is marked as replayed, which would hide it from the site; to accept replays, grant `topic write " +
+	auth.MirrorTopic + "` in acl_file to a user with the bridge's name")
 
 // errSkipped is returned for a message that is not stored and has already been counted.
 var errSkipped = errors.New("skipped")
@@ -119,6 +123,11 @@ func (c *connection) store(m *inbound, rec *batch.Record, seq uint64) error {
 	partition, err := c.router.Map(&m.Publish, rec)
 	if err != nil {
 		return err
+	}
+	// The mark hides a record from the site, so it takes the same permission as from a device. Removing it instead
+	// would make devices here execute the old commands that another site replays to that broker.
+	if record.IsCopy(rec) && (c.config.Permissions == nil || !c.config.Permissions.MayPublish(auth.MirrorTopic)) {
+		return errReplayed
 	}
 	if m.mayBeSnapshot {
 		isObsolete, first := c.compare(m, remote)

@@ -3,6 +3,8 @@ package source
 import (
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -12,10 +14,13 @@ import (
 	"github.com/eclipse/paho.mqtt.golang/packets"
 	"github.com/google/go-cmp/cmp"
 
+	"cistern/bridge/auth/acl"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/pahoconn"
+	"cistern/bridge/mqtt/topicmap"
 	"cistern/bridge/netutil/progress/slowlink"
+	"cistern/gossip/base/await"
 	"cistern/segstore/ingest"
 )
 
@@ -331,4 +336,35 @@ func TestSlowLink(t *testing.T) {
 		link.Write(whole[:100_000])
 		p.awaitClose()
 	})
+}
+
+// The mark of a replay hides a message from the site, so a broker needs the same grant for it as a device.
+func TestReplayedMessagesNeedPermission(t *testing.T) {
+	for rules, want := range map[string][]string{
+		"":                                      {"2"},
+		"user b\ntopic readwrite #":             {"2"},
+		"user other\ntopic write $kafka/mirror": {"2"},
+		"user b\ntopic write $kafka/mirror":     {"1", "2"},
+	} {
+		config := testConfig
+		config.Topics = topicmap.Rules{{Filter: "#", Direction: topicmap.In, QoS: 1}}
+		if rules != "" {
+			path := filepath.Join(t.TempDir(), "acl")
+			await.NoError(t, os.WriteFile(path, []byte(rules), 0o600))
+			config.Permissions = acl.Open(path).Permissions("b", "")
+		}
+		synctest.Test(t, func(t *testing.T) {
+			a := &fakeAppender{}
+			s, b, _ := start(t, config, a)
+			p := b.serve(true)
+			p.publish(1, 1, on("replayed/a"))
+			p.publish(2, 2)
+			p.expectAcks(1, 2)
+			a.expectStored(t, want)
+			isReported := strings.Contains(s.Status().LastRejected, "topic write $kafka/mirror")
+			if isDropped := len(want) == 1; isReported != isDropped {
+				t.Errorf("with the ACL %q: LastRejected is %q", rules, s.Status().LastRejected)
+			}
+		})
+	}
 }
