@@ -14,7 +14,7 @@
 //
 // The TCP address serves the web UI, whose only admin request is api.PauseDrain. On a loopback address it uses plain
 // HTTP, and accepts only requests for known host names; see admission.Hosts. On any other address it uses HTTPS,
-// and every request needs the password of an MQTT user.
+// every request needs the password of an MQTT user, and an action needs a grant to that user in the ACL.
 //
 // On top of that, [WebAccess] applies MQTT's authentication and ACLs: the web UI is on by default, so it must give a
 // local process no more than MQTT does. Its default port is not 8080, which it could take from Zigbee2MQTT or

@@ -10,6 +10,8 @@ import (
 	"cistern/agent/admin/basicauth"
 	"cistern/agent/api"
 	"cistern/bridge/auth"
+	"cistern/bridge/auth/acl"
+	"cistern/bridge/netutil/admission"
 	"cistern/gossip/base/fault"
 	"cistern/gossip/metadata"
 )
@@ -26,8 +28,8 @@ type WebAccess struct {
 	// LoginRequired hides messages, devices and actions from clients that have not logged in.
 	LoginRequired bool
 	// ACLs restrict the topics that a user may read to those that at least one of them allows, or all of them
-	// if NeedsAllACLs is set. Without any, there is no restriction.
-	ACLs         []auth.Access
+	// if NeedsAllACLs is set. Without any, there is no restriction, but nobody may act on a network address.
+	ACLs         []*acl.File
 	NeedsAllACLs bool
 }
 
@@ -37,6 +39,7 @@ type viewer struct {
 	rejection   error              // why it may not see any messages; nil if it may
 	permissions []auth.Permissions // one for each ACL
 	needsAll    bool               // see WebAccess.NeedsAllACLs
+	lacksGrant  bool               // it uses a network address, and no ACL grants all topics to its user by name
 }
 
 // MayReceive implements api.Viewer.
@@ -54,7 +57,7 @@ func (v *viewer) maySeeDevices() bool {
 
 // mayAct reports whether the viewer may send admin requests. A sensor's password must not be enough for that.
 func (v *viewer) mayAct() bool {
-	return v.maySeeDevices() && v.allows(func(p auth.Permissions) bool { return p.MayPublishAll("#") })
+	return !v.lacksGrant && v.maySeeDevices() && v.allows(func(p auth.Permissions) bool { return p.MayPublishAll("#") })
 }
 
 func (v *viewer) allows(check func(auth.Permissions) bool) bool {
@@ -114,8 +117,13 @@ func (s *Server) identify(clients audience, h http.Handler) http.Handler {
 		case s.Web.LoginRequired:
 			v.rejection = basicauth.ErrNoCredentials
 		}
-		for _, acl := range s.Web.ACLs {
-			v.permissions = append(v.permissions, acl.Permissions(v.user, ""))
+		for _, file := range s.Web.ACLs {
+			v.permissions = append(v.permissions, file.Permissions(v.user, ""))
+		}
+		// Devices' passwords often cross the network in clear text, so what all users may do is not enough there. The
+		// listener's address decides, not the client's, which a proxy or a tunnel turns into a loopback address.
+		if clients == authenticated && !admission.IsLoopback(s.HTTP) {
+			v.lacksGrant = !slices.ContainsFunc(s.Web.ACLs, func(file *acl.File) bool { return file.GrantsAll(v.user) })
 		}
 		h.ServeHTTP(w, r.WithContext(ctx))
 	})
@@ -130,7 +138,7 @@ type privilege struct {
 var (
 	readMessages = privilege{isGranted: func(v *viewer) bool { return v.rejection == nil }} // the ACL applies to each topic
 	seeDevices   = privilege{(*viewer).maySeeDevices, "only a user whom the ACL allows to read all topics (topic read #) may see this"}
-	act          = privilege{(*viewer).mayAct, "only a user whom the ACL allows to use all topics (topic readwrite #) may do this"}
+	act          = privilege{(*viewer).mayAct, "this needs `topic readwrite #` below your `user` line in the ACL (acl_file), and no deny rule"}
 )
 
 // require returns a handler that passes only the viewers with the privilege on to h.

@@ -131,6 +131,13 @@ func (f *File) RulesFor(user string) (lines []string, hasUserRules bool) {
 	return lines, hasUserRules
 }
 
+// GrantsAll reports whether the rules in a user's own section allow it to read and write every topic. Patterns
+// don't count, since they apply to all users.
+func (f *File) GrantsAll(user string) bool {
+	own := clientRules{userRules: f.rules.Load().users[user]}
+	return own.mayUseAll(read, "#", nil) && own.mayUseAll(write, "#", nil)
+}
+
 // permissions implements [auth.Permissions] for one client.
 type permissions struct {
 	file         *File
