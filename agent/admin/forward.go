@@ -11,11 +11,10 @@ import (
 	"cistern/gossip/base/fault"
 )
 
-const (
-	maxForwards = 8 // concurrent forwarded requests; further ones wait
-	// forwardTimeout is how long to wait for another gateway's response.
-	forwardTimeout = 5 * time.Second
-)
+const maxForwards = 8 // concurrent forwarded requests; further ones wait
+
+// forwardTimeout is how long to wait for another gateway's response. Tests change it.
+var forwardTimeout = 5 * time.Second
 
 // forward wraps the handler of a path that every gateway of a site serves. A request with the parameter
 // gateway=NAME is proxied to that gateway's site port. The parameter is removed first, so the request is not
@@ -45,24 +44,25 @@ func (s *Server) forward(h http.HandlerFunc) http.HandlerFunc {
 
 // copyResponse copies another gateway's response to w. If it returns an error, nothing has been written.
 func (s *Server) copyResponse(w http.ResponseWriter, r *http.Request, from *api.Client, path string) error {
-	ctx, cancel := context.WithTimeout(r.Context(), forwardTimeout)
+	claim, ctx := claimFor(w, r)
+	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
 	defer cancel()
-	select {
-	case s.forwards <- struct{}{}:
-		defer func() { <-s.forwards }()
-	case <-ctx.Done():
+	lease, err := s.forwards.Acquire(ctx, claim.Principal, 1, claim.Evict)
+	if err != nil {
 		return fault.Unavailable.Errorf("too many requests are being forwarded")
 	}
+	defer lease.Release()
 	if hidesDevices(r) { // the status is the only forwarded path that such a viewer may request
 		d, err := from.Status(ctx)
-		if err == nil {
-			writeJSON(w, http.StatusOK, d.WithoutDevices())
+		if err != nil {
+			return orEvicted(ctx, err)
 		}
-		return err
+		writeJSON(w, http.StatusOK, d.WithoutDevices())
+		return nil
 	}
 	body, err := from.Get(ctx, path)
 	if err != nil {
-		return err
+		return orEvicted(ctx, err)
 	}
 	defer body.Close()
 	w.Header().Set("Content-Type", "application/json")

@@ -188,34 +188,32 @@ func (s *Server) tail(w http.ResponseWriter, r *http.Request) {
 		api.WriteError(w, r, err)
 		return
 	}
-	tails := s.tails
 	if v := viewerOf(r); v != nil {
 		if metadata.IsReserved(q.Stream) {
 			api.WriteError(w, r, fault.Forbidden.Errorf("the web UI does not serve internal streams; use `cistern tail`"))
 			return
 		}
 		q.Viewer = v
-		tails = s.viewerTails
 	}
-	select {
-	case tails <- struct{}{}:
-		defer func() { <-tails }()
-	default:
-		api.WriteError(w, r, fault.Unavailable.Errorf("too many tails are running; stop one of them first"))
+	claim, ctx := claimFor(w, r)
+	tails := s.tailLimitFor(r)
+	if !tails.admit(&claim) {
+		api.WriteError(w, r, errTooManyTails)
 		return
 	}
+	defer tails.release(&claim)
 	if q.Stream == metadata.AuditStream {
-		s.Audit.Flush(r.Context())
+		s.Audit.Flush(ctx)
 	}
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	control := http.NewResponseController(w)
 	lines := json.NewEncoder(w)
 	_ = control.Flush() // so that the client gets the header before the first record
-	err = s.Gatherer.Tail(r.Context(), q, func(rec *api.TailRecord) error {
+	err = s.Gatherer.Tail(ctx, q, func(rec *api.TailRecord) error {
 		if hidesDevices(r) {
 			rec.Headers = slices.DeleteFunc(rec.Headers, func(h api.TailHeader) bool { return record.NamesDevice(h.Key) })
 		}
-		if err := control.SetWriteDeadline(time.Now().Add(api.WriteTimeout)); err != nil {
+		if err := extendWriteDeadline(ctx, w); err != nil {
 			return err
 		}
 		if err := lines.Encode(rec); err != nil {
@@ -223,7 +221,7 @@ func (s *Server) tail(w http.ResponseWriter, r *http.Request) {
 		}
 		return control.Flush()
 	})
-	if err != nil && !errors.Is(err, context.Canceled) {
+	if err := orEvicted(ctx, err); err != nil && !errors.Is(err, context.Canceled) {
 		_ = lines.Encode(api.ErrorLine{Error: api.DescribeError(r, err)})
 	}
 }

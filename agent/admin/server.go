@@ -27,6 +27,7 @@ import (
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/netutil/admission"
+	"cistern/gossip/base/quota"
 )
 
 // These limits keep the server from taking much memory or time away from the journal.
@@ -35,7 +36,7 @@ const (
 	idleTimeout            = 60 * time.Second
 	maxConnections         = 64 // per listener
 	maxRemotes             = 16 // connections through the site port; further ones wait in its listener
-	maxTails               = 4  // for administrators, and as many for the web UI
+	maxTails               = 4  // for each group of clients; see Server.tailLimitFor
 	defaultShutdownTimeout = time.Second
 )
 
@@ -89,10 +90,11 @@ type Server struct {
 
 	handlers        map[*api.Route]api.Handler // see Register
 	shutdownTimeout time.Duration              // how long to wait for in-flight requests on shutdown; 0 means defaultShutdownTimeout
-	tails           chan struct{}              // a semaphore, like the other channels: one element per in-flight request
-	viewerTails     chan struct{}
-	topicQueries    chan struct{}
-	forwards        chan struct{}
+	adminTails      tailLimit                  // through the socket and the site port
+	actorTails      tailLimit                  // of the viewers that may act
+	viewerTails     tailLimit                  // of the other viewers
+	topicQueries    *quota.Pool
+	forwards        *quota.Pool
 	tcp             net.Addr // nil if HTTP is "", or after tcpErr
 	tcpErr          error
 	listeners       []net.Listener
@@ -119,10 +121,8 @@ func NewServer(c *config.Config, v *users.Verifier) (s *Server, err error) {
 // Listen opens the socket and the TCP address. Run closes them. If the TCP address is in use or has no
 // certificate, the server runs without it, and HTTPError returns the reason.
 func (s *Server) Listen() error {
-	s.tails = make(chan struct{}, maxTails)
-	s.viewerTails = make(chan struct{}, maxTails)
-	s.topicQueries = make(chan struct{}, maxTopicQueries)
-	s.forwards = make(chan struct{}, maxForwards)
+	s.topicQueries = quota.NewPool("topic queries", maxTopicQueries, api.WriteTimeout, nil)
+	s.forwards = quota.NewPool("forwarded requests", maxForwards, api.WriteTimeout, nil)
 	if s.Socket != "" {
 		unix, err := listenUnix(s.Socket)
 		if err != nil {

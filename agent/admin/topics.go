@@ -39,16 +39,16 @@ func (s *Server) topicHistory(ctx context.Context, v url.Values, viewer api.View
 // topicQuery returns a handler that authorizes and audits a query, runs it, and writes its result as JSON.
 func (s *Server) topicQuery(clients audience, run func(context.Context, url.Values, api.Viewer) (any, error)) http.Handler {
 	serve := func(w http.ResponseWriter, r *http.Request) {
-		select {
-		case s.topicQueries <- struct{}{}:
-			defer func() { <-s.topicQueries }()
-		case <-r.Context().Done():
+		claim, ctx := claimFor(w, r)
+		lease, err := s.topicQueries.Acquire(ctx, claim.Principal, 1, claim.Evict)
+		if err != nil {
 			return
 		}
-		result, err := run(r.Context(), r.URL.Query(), viewerOf(r))
-		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(api.WriteTimeout))
+		defer lease.Release()
+		result, err := run(ctx, r.URL.Query(), viewerOf(r))
+		_ = extendWriteDeadline(ctx, w)
 		w.Header().Set("Cache-Control", "no-store")
-		webui.Respond(w, r, result, err)
+		webui.Respond(w, r, result, orEvicted(ctx, err))
 	}
 	return readMessages.require(s.auditExport(clients, "topics", webui.Wrap(http.HandlerFunc(serve))))
 }
