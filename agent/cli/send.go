@@ -41,7 +41,7 @@ A PAYLOAD of - is read from stdin.
 Kafka is located in the same way as for "cistern fleet". The --config file may
 also set the site in [gateway], and contain the gateways' [downlink] section.
 Otherwise the Kafka topic is cistern.commands.SITE. You need permission to write
-to this topic and to read cistern-receipts.SITE. See docs/guides/commands.md.
+it and to read the site's receipts. See docs/guides/commands.md.
 
 Exit status: 0 delivered (with --wait 0: stored by Kafka); 5 expired or
 rejected; 6 no result yet, so it may still arrive; 8 unknown: the device may

@@ -86,6 +86,9 @@ type Kafka struct {
 	Timeout      time.Duration `toml:"timeout"`
 }
 
+// SiteTopic is the value of Kafka.Topic in generated configs. It gives each site its own topics.
+const SiteTopic = "{site}.{stream}"
+
 // TopicOf returns the Kafka topic that a stream is drained to, or "" if there is none.
 func (c *Config) TopicOf(s metadata.StreamConfig) string {
 	if c.Uplink.Upstream() != UpstreamKafka || !s.Drains() {

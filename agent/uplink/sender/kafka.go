@@ -26,15 +26,22 @@ const retryTimeout = 15 * time.Second
 
 // Sender sends commands to one site. It is not safe for concurrent use.
 type Sender struct {
-	config             kafka.Config
-	client             *kafka.Client
-	site               string
-	commands, receipts string // topics
+	config   kafka.Config
+	client   *kafka.Client
+	site     string
+	commands string // the topic
+	receipts []*receiptTopic
 
-	id         string                 // ID of the watched command
-	partitions []kafka.TopicPartition // partitions of the receipts topic; empty if they must be looked up
+	id    string             // ID of the watched command
+	found []downlink.Receipt // receipts not returned yet
+}
+
+// receiptTopic is a topic that may hold the site's receipts.
+type receiptTopic struct {
+	name       string
+	exists     bool                   // the upstream has described it
+	partitions []kafka.TopicPartition // empty if they must be looked up
 	next       map[int32]int64        // next offset per partition; one without an entry is read from its start
-	found      []downlink.Receipt     // receipts not returned yet
 }
 
 // Open returns a Sender for the site c.Gateway.Site that uses c.Uplink. It does not connect yet. It returns
@@ -52,8 +59,15 @@ func Open(c *config.Config) (*Sender, error) {
 	}
 	site := c.Gateway.Site
 	down := config.Downlink{Topic: cmp.Or(c.Downlink.Topic, config.DefaultCommandTopic)}
-	return &Sender{config: client, client: kafka.New(client), site: site, commands: down.TopicOf(site),
-		receipts: kafkasink.TopicName(c.Uplink.Kafka.Topic, site, metadata.ReceiptsStream), next: map[int32]int64{}}, nil
+	s := &Sender{config: client, client: kafka.New(client), site: site, commands: down.TopicOf(site)}
+	templates := []string{c.Uplink.Kafka.Topic}
+	if c.Uplink.Kafka.Topic == config.Default().Uplink.Kafka.Topic { // the sender was not told, and the site may have a generated config
+		templates = append(templates, config.SiteTopic)
+	}
+	for _, template := range templates {
+		s.receipts = append(s.receipts, &receiptTopic{name: kafkasink.TopicName(template, site, metadata.ReceiptsStream), next: map[int32]int64{}})
+	}
+	return s, nil
 }
 
 // Close closes the Sender's connections.
@@ -95,20 +109,51 @@ func withRetry(ctx context.Context, retriable func(error) bool, f func() error) 
 func (s *Sender) Watch(ctx context.Context, id string) error {
 	s.id = id
 	s.found = nil
-	err := withRetry(ctx, isTransient, func() error {
-		partitions, err := s.topicPartitions(ctx, s.receipts)
-		for i := 0; i < len(partitions) && err == nil; i++ {
-			s.next[int32(i)], err = s.client.Offset(ctx, partitions[i].Leader, s.receipts, int32(i), kafka.Latest)
-		}
-		if errors.Is(err, kerr.UnknownTopicOrPartition) { // the first receipt creates it
-			return nil
-		}
-		if err == nil {
-			err = s.poll(ctx) // detect a missing read permission before the command is sent
-		}
-		return err
+	return s.readReceipts(func(t *receiptTopic) error {
+		return withRetry(ctx, isTransient, func() error {
+			err := s.lookUp(ctx, t)
+			for i := 0; i < len(t.partitions) && err == nil; i++ {
+				t.next[int32(i)], err = s.client.Offset(ctx, t.partitions[i].Leader, t.name, int32(i), kafka.Latest)
+			}
+			if err != nil {
+				return err
+			}
+			return s.poll(ctx, t) // detect a missing read permission before the command is sent
+		})
 	})
-	return s.explain(err, "Read", s.receipts)
+}
+
+// readReceipts calls read for each topic that may hold the receipts, and explains its errors. The site uses only
+// one of them, and the user may have permission for only that one. So a denial is an error only if no other topic
+// is more likely to be the site's.
+func (s *Sender) readReceipts(read func(*receiptTopic) error) error {
+	var denied, hidden error // a hidden topic may not exist: Kafka does not tell users without permission
+	var isReadable, isMissing bool
+	for _, t := range s.receipts {
+		err := read(t)
+		explained := s.explain(err, "Read", t.name)
+		switch {
+		case err == nil:
+			isReadable = true
+		case errors.Is(err, kerr.UnknownTopicOrPartition): // the first receipt creates it
+			isMissing = true
+		case !errors.Is(err, kerr.TopicAuthorizationFailed):
+			return explained
+		case t.exists:
+			denied = explained
+		case hidden == nil:
+			hidden = explained
+		default:
+			hidden = fmt.Errorf("%w, or on %q if the site has topic = %q", hidden, t.name, config.SiteTopic)
+		}
+	}
+	switch {
+	case isReadable:
+		return nil
+	case denied != nil || isMissing:
+		return denied
+	}
+	return hidden
 }
 
 // Send returns once Kafka has stored the command. An error means that the command was not stored, unless the
@@ -184,12 +229,9 @@ func (s *Sender) Receipt(ctx context.Context) (r downlink.Receipt, err error) {
 	var lastErr error
 	for len(s.found) == 0 {
 		if err := backoff.Sleep(ctx); err != nil {
-			return r, cmp.Or(s.explain(lastErr, "Read", s.receipts), err)
+			return r, cmp.Or(lastErr, err)
 		}
-		err := s.poll(ctx)
-		if errors.Is(err, kerr.UnknownTopicOrPartition) {
-			err = nil
-		}
+		err := s.readReceipts(func(t *receiptTopic) error { return s.poll(ctx, t) })
 		if ctx.Err() == nil {
 			lastErr = err
 		}
@@ -199,40 +241,47 @@ func (s *Sender) Receipt(ctx context.Context) (r downlink.Receipt, err error) {
 	return r, nil
 }
 
-// poll reads every partition of the receipts topic to its end.
-func (s *Sender) poll(ctx context.Context) (err error) {
-	if len(s.partitions) == 0 {
-		if s.partitions, err = s.topicPartitions(ctx, s.receipts); err != nil {
+// lookUp sets the partitions of t.
+func (s *Sender) lookUp(ctx context.Context, t *receiptTopic) (err error) {
+	t.partitions, err = s.topicPartitions(ctx, t.name)
+	t.exists = err == nil
+	return err
+}
+
+// poll reads every partition of t to its end.
+func (s *Sender) poll(ctx context.Context, t *receiptTopic) error {
+	if len(t.partitions) == 0 {
+		if err := s.lookUp(ctx, t); err != nil {
 			return err
 		}
 	}
-	for i, p := range s.partitions {
-		if err := s.readPartition(ctx, p.Leader, int32(i)); err != nil {
-			s.partitions = nil
+	for i, p := range t.partitions {
+		if err := s.readPartition(ctx, t, p.Leader, int32(i)); err != nil {
+			t.partitions = nil
 			return err
 		}
 	}
 	return nil
 }
 
-func (s *Sender) readPartition(ctx context.Context, leader, partition int32) (err error) {
-	next, known := s.next[partition]
+func (s *Sender) readPartition(ctx context.Context, t *receiptTopic, leader, partition int32) (err error) {
+	next, known := t.next[partition]
 	if !known {
-		if next, err = s.client.Offset(ctx, leader, s.receipts, partition, kafka.Earliest); err != nil {
+		if next, err = s.client.Offset(ctx, leader, t.name, partition, kafka.Earliest); err != nil {
 			return err
 		}
 	}
 	for {
-		f, err := s.client.Fetch(ctx, leader, s.receipts, partition, next, kafka.MaxFetchBytes)
+		f, err := s.client.Fetch(ctx, leader, t.name, partition, next, kafka.MaxFetchBytes)
 		if errors.Is(err, kerr.OffsetOutOfRange) { // deleted, or lost by the upstream
-			delete(s.next, partition)
+			delete(t.next, partition)
 		}
 		if err != nil {
 			return err
 		}
 		before := next
 		next = max(next, s.readBatches(f.Batches))
-		s.next[partition] = next
+		t.next[partition] = next
 		if next >= f.HighWatermark || next == before {
 			return nil
 		}

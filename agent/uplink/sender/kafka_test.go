@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -133,7 +134,7 @@ func TestReceiptsAreFound(t *testing.T) {
 	const topic = "plant-7.cistern-receipts"
 	k, ctx := newKafka(t), await.Context(t)
 	await.NoError(t, k.Watch(ctx, "1"))
-	if err := k.poll(ctx); !errors.Is(err, kerr.UnknownTopicOrPartition) {
+	if err := k.poll(ctx, k.receipts[0]); !errors.Is(err, kerr.UnknownTopicOrPartition) {
 		t.Fatalf("without the topic: got %v", err)
 	}
 	_, err := kadm.NewClient(k.other).CreateTopic(ctx, 3, 1, nil, topic)
@@ -180,4 +181,89 @@ func TestSendToLimitedBrokers(t *testing.T) {
 	if all := k.stored(); len(all) != 1 || all[0].Attrs.CompressionType() != 0 {
 		t.Errorf("got %+v, want one uncompressed record", all)
 	}
+}
+
+// With only --brokers, the sender does not know what the site calls its receipts topic. The other name may be
+// missing, forbidden, or left over from an earlier config.
+func TestReceiptsAreFoundUnderEitherName(t *testing.T) {
+	names := []string{"cistern-receipts.plant-7", "plant-7.cistern-receipts"}
+	for i, topic := range names {
+		for _, state := range []string{"missing", "forbidden", "unused"} {
+			t.Run(topic+"/the other is "+state, func(t *testing.T) {
+				k, ctx := newKafkaWithDefaults(t), await.Context(t)
+				switch other := names[1-i]; state {
+				case "forbidden":
+					k.hide(other)
+				case "unused":
+					k.create(other)
+				}
+				for _, id := range []string{"creates the topic", "finds it"} {
+					await.NoError(t, k.Watch(ctx, id))
+					if id == "creates the topic" {
+						k.create(topic)
+					}
+					receipt := &kgo.Record{Topic: topic, Key: []byte(downlink.ReceiptKey("plant-7", id)), Value: []byte(`{"state":"delivered"}`)}
+					await.NoError(t, k.other.ProduceSync(ctx, receipt).FirstErr())
+					if r, err := k.Receipt(ctx); err != nil || r.State != downlink.Delivered {
+						t.Fatalf("the command that %s: got %+v, %v; want its receipt", id, r, err)
+					}
+				}
+			})
+		}
+	}
+}
+
+// A missing permission shows before the command is sent.
+func TestWatchNeedsPermission(t *testing.T) {
+	k := newKafkaWithDefaults(t)
+	k.hide("cistern-receipts.plant-7", "plant-7.cistern-receipts")
+	err := k.Watch(await.Context(t), "1")
+	if want := `Read permission on upstream topic "cistern-receipts.plant-7", or on "plant-7.cistern-receipts"`; !strings.Contains(fmt.Sprint(err), want) {
+		t.Errorf("without any permission: got %v, want %s", err, want)
+	}
+
+	k = newKafkaWithDefaults(t)
+	k.create("plant-7.cistern-receipts")
+	err = k.readReceipts(func(topic *receiptTopic) error { // as for a user who may only describe topics
+		if err := k.lookUp(await.Context(t), topic); err != nil {
+			return err
+		}
+		return kerr.TopicAuthorizationFailed
+	})
+	if want := `Read permission on upstream topic "plant-7.cistern-receipts"`; !strings.Contains(fmt.Sprint(err), want) {
+		t.Errorf("with the Describe permission: got %v, want %s", err, want)
+	}
+}
+
+// newKafkaWithDefaults is like newKafka, for a sender that knows only the brokers and the site.
+func newKafkaWithDefaults(t *testing.T) *fakeKafka {
+	k := newKafka(t)
+	c := config.Default()
+	c.Gateway.Site, c.Uplink.Kafka.Brokers = "plant-7", k.cluster.ListenAddrs()
+	var err error
+	k.Sender, err = Open(&c)
+	await.NoError(t, err)
+	t.Cleanup(k.Close)
+	return k
+}
+
+func (k *fakeKafka) create(topic string) {
+	_, err := kadm.NewClient(k.other).CreateTopic(await.Context(k.t), 1, 1, nil, topic)
+	await.NoError(k.t, err)
+}
+
+// hide responds to lookups of the topics as Kafka does for a user without any permission on them.
+func (k *fakeKafka) hide(topics ...string) {
+	address := netip.MustParseAddrPort(k.cluster.ListenAddrs()[0])
+	k.cluster.ControlKey(int16(kmsg.Metadata), func(req kmsg.Request) (kmsg.Response, error, bool) {
+		k.cluster.KeepControl()
+		wanted := req.(*kmsg.MetadataRequest).Topics
+		if len(wanted) != 1 || !slices.Contains(topics, *wanted[0].Topic) {
+			return nil, nil, false
+		}
+		resp := req.ResponseKind().(*kmsg.MetadataResponse)
+		resp.Brokers = []kmsg.MetadataResponseBroker{{Host: address.Addr().String(), Port: int32(address.Port())}}
+		resp.Topics = []kmsg.MetadataResponseTopic{{Topic: wanted[0].Topic, ErrorCode: kerr.TopicAuthorizationFailed.Code}}
+		return resp, nil, true
+	})
 }
