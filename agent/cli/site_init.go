@@ -16,6 +16,7 @@ import (
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
+	"cistern/gossip/metadata"
 	"cistern/gossip/transport/sitekey"
 )
 
@@ -50,6 +51,8 @@ config as cistern.toml. Copy both files to each gateway, and run there:
 
 Each gateway needs a unique host name. The site forms when %[4]d of them run:
 "sudo cistern site" shows it. For later ones see "cistern site invite".
+
+Once brokers are set in the config, messages go to the Kafka topic %[5]s.
 `
 
 const operatorKeyNote = `
@@ -126,6 +129,9 @@ func (i *siteInit) check(c *cobra.Command) error {
 		flag := map[string]string{"gateway.site": "--site", "site.bootstrap_expect": "--gateways"}[invalid[0].Key]
 		return usageError(invalid[0].Hint, "%s: %s", cmp.Or(flag, "--site"), invalid[0].Problem)
 	}
+	if metadata.ValidateStreamName(i.Topic()) != nil && !i.install {
+		return usageError("use a short name of letters, digits, - and _", "--site: gives the invalid Kafka topic %q", i.Topic())
+	}
 	return nil
 }
 
@@ -167,7 +173,7 @@ func (i *siteInit) print(c *cobra.Command) error {
 	if err := printf(c, "%s", i.Text()); err != nil {
 		return err
 	}
-	fmt.Fprintf(c.ErrOrStderr(), siteInitNext, i.KeyFile, k.Fingerprint(), filepath.Base(i.KeyFile), i.Gateways)
+	fmt.Fprintf(c.ErrOrStderr(), siteInitNext, i.KeyFile, k.Fingerprint(), filepath.Base(i.KeyFile), i.Gateways, i.Topic())
 	if operatorPath != "" {
 		fmt.Fprintf(c.ErrOrStderr(), operatorKeyNote, operatorPath)
 	}
@@ -186,6 +192,9 @@ func (i *siteInit) installHere(c *cobra.Command, g *setup.Gateway) error {
 	}
 	out := c.OutOrStdout()
 	writeLine(out, "Added [site] to %s; the site key is %s.", g.File, g.Path(setup.KeyFile))
+	if stream, ok := r.Config.Stream(metadata.DefaultStream); ok && r.Config.TopicOf(stream) != "" {
+		writeLine(out, "Messages go to the Kafka topic %s.", r.Config.TopicOf(stream))
+	}
 	printMigration(out, g.Migration(&r.Config))
 	switch {
 	case i.Operator == "":

@@ -15,7 +15,9 @@ import (
 	"cistern/agent/rollout/configpush"
 	"cistern/agent/site"
 	"cistern/bridge/auth/userlist"
+	"cistern/bridge/drain/kafkasink"
 	"cistern/gossip/base/fault"
+	"cistern/gossip/metadata"
 	"cistern/gossip/transport/sitekey"
 )
 
@@ -39,9 +41,10 @@ bootstrap_expect = %d
 # [[mqtt.listener]]
 # address = "0.0.0.0:1883"
 
-# The upstream. Without one, gateways only store records.
-# [uplink.kafka]
+# The upstream. Without brokers, gateways only store records.
+[uplink.kafka]
 # brokers = ["kafka.example.com:9092"]
+topic = %q
 `
 
 // KeyFile is the usual name of the file that holds the site key.
@@ -57,8 +60,15 @@ type Spec struct {
 
 // Text returns the local config for all gateways of the site.
 func (s *Spec) Text() string {
-	return fmt.Sprintf(configTemplate, cmp.Or(s.Name, config.Default().Gateway.Site), filepath.Base(s.KeyFile), s.Operator, s.Gateways)
+	return fmt.Sprintf(configTemplate, s.site(), filepath.Base(s.KeyFile), s.Operator, s.Gateways, config.SiteTopic)
 }
+
+// Topic returns the Kafka topic of the default stream in the config that Text returns.
+func (s *Spec) Topic() string {
+	return kafkasink.TopicName(config.SiteTopic, s.site(), metadata.DefaultStream)
+}
+
+func (s *Spec) site() string { return cmp.Or(s.Name, config.Default().Gateway.Site) }
 
 // checkNoSite returns an error if the gateway cannot start a new site.
 func (g *Gateway) checkNoSite() error {
@@ -85,6 +95,7 @@ func (g *Gateway) Init(s Spec) (*Installed, error) {
 	}
 	r := &Installed{change: "site-init"}
 	text := g.read(config.MainFile)
+	// Unlike Text, this does not set config.SiteTopic: consumers may already read the gateway's topics.
 	options := []option{{"gateway.site", s.Name}, {"site.key_file", KeyFile}, {"site.bootstrap_expect", s.Gateways}}
 	if s.Operator != "" {
 		options = append(options, option{"site.operators", []string{s.Operator}})
