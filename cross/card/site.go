@@ -72,7 +72,7 @@ key_file = "tls.key"
 
 [uplink.kafka]
 brokers = []
-topic = "{site}.{stream}"
+topic = "` + config.SiteTopic + `"
 `
 
 // aclTemplate lets devices write to all topics, because MQTT 3.1.1 can't tell a sensor that its topic is denied.
