@@ -20,6 +20,7 @@ import (
 	"golang.org/x/net/ipv6"
 
 	"cistern/gossip/base/retry"
+	"cistern/gossip/transport/sitekey"
 )
 
 const (
@@ -32,7 +33,7 @@ const (
 	neighborTTL  = 10 * time.Minute
 )
 
-// neighbors is the set of this site's gateways that were discovered through mDNS.
+// neighbors is a set of addresses that were discovered through mDNS.
 type neighbors struct {
 	mu   sync.Mutex
 	seen map[netip.AddrPort]time.Time
@@ -137,6 +138,13 @@ func (m *Membership) mdnsTags() (tags []string) {
 	return tags
 }
 
+// proofTag returns the TXT tag that authenticates an announced address. Anyone can copy mdnsTags, and could
+// otherwise crowd out the site's gateways with addresses of their own.
+func proofTag(k sitekey.Key, addr netip.AddrPort) string {
+	withoutZone := netip.AddrPortFrom(addr.Addr().WithZone(""), addr.Port()) // as it is in a response
+	return "proof=" + k.AddressProof(withoutZone.String())
+}
+
 // noLog discards the output of the mdns package, which logs every packet that it can't parse.
 var noLog = log.New(io.Discard, "", 0)
 
@@ -144,6 +152,9 @@ var noLog = log.New(io.Discard, "", 0)
 func (m *Membership) announce(iface *net.Interface) (stop func() error, err error) {
 	self := m.transport.advertise
 	txt := m.mdnsTags()
+	for _, k := range m.keys.all {
+		txt = append(txt, proofTag(k, self))
+	}
 	if m.config.Site != "" {
 		txt = append(txt, "name="+m.config.Site)
 	}
@@ -179,11 +190,25 @@ func (m *Membership) discover(ctx context.Context, iface *net.Interface) (respon
 		if err != nil { // the deadline has passed, or ctx was canceled
 			return responded, nil
 		}
-		if addr, ok := m.neighbor(parseResponse(packet[:n])); ok {
+		if m.addNeighbor(parseResponse(packet[:n])) {
 			responded = true
-			m.neighbors.add(addr)
 		}
 	}
+}
+
+// addNeighbor stores the address in a response, and reports whether it is proven to be from this site.
+func (m *Membership) addNeighbor(e *mdns.ServiceEntry) (proven bool) {
+	addr, ok := m.neighbor(e)
+	if !ok {
+		return false
+	}
+	proven = slices.ContainsFunc(m.keys.all, func(k sitekey.Key) bool { return slices.Contains(e.InfoFields, proofTag(k, addr)) })
+	if proven {
+		m.neighbors.add(addr)
+	} else {
+		m.unproven.add(addr)
+	}
+	return proven
 }
 
 // sendQuery sends a query for the service and returns the socket on which the responses will arrive. If iface

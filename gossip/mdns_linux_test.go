@@ -3,8 +3,11 @@
 package gossip
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"net"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -13,6 +16,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/miekg/dns"
+
 	"cistern/gossip/base/await"
 	"cistern/gossip/transport/sitekey"
 )
@@ -20,8 +25,8 @@ import (
 func init() { childMain = mdnsChild }
 
 // Gateways of one site discover each other over mDNS, and a gateway of another site does not join them. A
-// gateway on which discovery fails reports why. The test runs in its own network namespace, without a default
-// route.
+// gateway on which discovery fails reports why. A host without the key can't keep gateways apart. The test runs
+// in its own network namespace, without a default route.
 func TestMDNS(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("ip"); err != nil || os.Getuid() != 0 {
@@ -85,6 +90,75 @@ func mdnsChild() int {
 	a.stop()
 	b.stop()
 	z.stop()
+	if err := joinDespiteFlood(); err != nil {
+		fmt.Println(err)
+		return 1
+	}
 	fmt.Println("found each other")
 	return 0
+}
+
+// joinDespiteFlood starts two gateways while a host without the key responds to each query with new addresses. The
+// gateways' own responses arrive only after that host has filled their lists.
+func joinDespiteFlood() error {
+	key := sitekey.Key{4}
+	stranger, err := net.ListenMulticastUDP("udp4", interfaceFor(netip.MustParseAddr("10.99.0.3")), &net.UDPAddr{IP: net.IPv4(224, 0, 0, 251), Port: 5353})
+	if err != nil {
+		return err
+	}
+	defer stranger.Close()
+	hanging, err := net.Listen("tcp", ":7000") // the kernel accepts connections, and nothing responds
+	if err != nil {
+		return err
+	}
+	defer hanging.Close()
+	go flood(stranger, []string{"site=" + key.Fingerprint(), proofTag(key, netip.MustParseAddrPort("10.99.0.1:7946"))})
+
+	var gateways []*Membership
+	for i, name := range []string{"c", "d"} {
+		m, err := New(Config{Name: name, Bind: fmt.Sprintf("10.99.0.%d:7946", i+1), Key: key, MDNS: true, Profile: Wired(), Logger: slog.New(slog.DiscardHandler)})
+		if err != nil {
+			return err
+		}
+		for len(m.unproven.list())+len(m.neighbors.list()) < maxNeighbors {
+			if _, err := m.discover(context.Background(), interfaceFor(m.transport.advertise.Addr())); err != nil {
+				return err
+			}
+		}
+		gateways = append(gateways, m)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	for _, g := range gateways {
+		go g.Run(ctx) //nolint:errcheck // surfaces as the timeout below
+	}
+	if !await.Until(func() bool { return !gateways[0].hasNoPeers() && !gateways[1].hasNoPeers() }) {
+		return fmt.Errorf("not joined during a flood: c found %v", gateways[0].neighbors.list())
+	}
+	return nil
+}
+
+// flood responds to each query on c with maxNeighbors addresses and these tags, until c is closed. The first
+// addresses hang at port 7000, and the others are new each time.
+func flood(c *net.UDPConn, tags []string) {
+	header := func(kind uint16) dns.RR_Header {
+		return dns.RR_Header{Name: mdnsService + ".local.", Rrtype: kind, Class: dns.ClassINET}
+	}
+	packet := make([]byte, maxMdnsBytes)
+	for next := uint16(20000); ; {
+		_, from, err := c.ReadFromUDP(packet)
+		if err != nil {
+			return
+		}
+		for i := range maxNeighbors {
+			next++
+			ip, port := net.IPv4(10, 99, 0, byte(3+i)), next
+			if i < maxUnproven {
+				ip, port = net.IPv4(10, 99, 0, byte(i)), 7000
+			}
+			response, _ := (&dns.Msg{Answer: []dns.RR{&dns.SRV{Hdr: header(dns.TypeSRV), Port: port, Target: "x."},
+				&dns.TXT{Hdr: header(dns.TypeTXT), Txt: tags}, &dns.A{Hdr: header(dns.TypeA), A: ip}}}).Pack()
+			_, _ = c.WriteToUDP(response, from)
+		}
+	}
 }

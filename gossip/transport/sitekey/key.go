@@ -9,6 +9,7 @@
 //	site key ─┬─ Gossip       the key that encrypts gossip
 //	          ├─ Seal         encrypts site config that is sent via the upstream
 //	          ├─ Fingerprint  not secret: shown to operators, and sent by mDNS
+//	          ├─ AddressProof not secret: sent by mDNS, with the address that it is for
 //	          └─ a certificate authority (Ed25519)
 //	               └─ TLS     mutual TLS 1.3, a new certificate per process
 //
@@ -59,6 +60,12 @@ func (k Key) Salt() []byte { return k.derive("salt", 32) }
 
 // Fingerprint returns a short hash that identifies the key without revealing it.
 func (k Key) Fingerprint() string { return hex.EncodeToString(k.derive("fingerprint", 8)) }
+
+// AddressProof returns a message authentication code for an address. It shows that a holder of the key has
+// announced that address at some time.
+func (k Key) AddressProof(address string) string {
+	return hex.EncodeToString(k.derive("address "+address, 16))
+}
 
 // ShortFingerprintLen is the length of a Fingerprint prefix that is enough to distinguish the few keys of one site.
 const ShortFingerprintLen = 8

@@ -159,6 +159,9 @@ func TestDerivedSecrets(t *testing.T) {
 	if got := (Key{1, 2, 3}).Fingerprint(); got != "9b518a46b824d4c3" {
 		t.Errorf("got fingerprint %s, want 9b518a46b824d4c3", got)
 	}
+	if got := (Key{1, 2, 3}).AddressProof("10.0.0.1:7610"); got != "523371782cbcfa7574015ed285de71b3" {
+		t.Errorf("got address proof %s, want 523371782cbcfa7574015ed285de71b3", got)
+	}
 }
 
 func TestCAIsDeterministic(t *testing.T) {
