@@ -44,6 +44,6 @@
 // # Changing sites
 //
 // Like any log, a table belongs to its site. When a gateway leaves its site or joins another, it orphans the
-// old table, and retention frees it. An orphaned table is never drained or merged into another table. Package
-// retained has its own mechanism for carrying retained messages over to a site.
+// old table, and retention frees it. An orphaned table is never drained or merged into another table. Packages
+// retained and users have their own mechanisms for carrying values over to a site.
 package table

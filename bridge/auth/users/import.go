@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/userlist"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/incident"
@@ -31,7 +32,7 @@ func isImported(row []byte) bool { return bytes.HasPrefix(row, []byte(importedPr
 // Files in the data directory.
 const (
 	importedFile = "users-imported.json" // a snapshot
-	carriedFile  = "users-carried.json"  // rows by name; see Carry
+	carriedFile  = "users-carried.json"  // rows by name; see CarryOver and CarrySigned
 )
 
 const (
@@ -53,6 +54,7 @@ type snapshot struct {
 // The maps are replaced, never modified.
 type inputs struct {
 	carried  map[string]string // hashes from carriedFile that are not in the table yet
+	signed   map[string][]byte // signed rows from carriedFile, until the table has them or later ones
 	imported *snapshot         // nil before the first import
 
 	latest      *File             // the most recently read contents of the password file
@@ -67,11 +69,27 @@ type inputs struct {
 // CarryOver saves the users of a standalone gateway that is joining a site, before its logs are orphaned. The
 // [Store] later adds those that the site does not already have. Errors come from the file system.
 func CarryOver(store *segstore.Store, data string) error {
+	return carry(store, data, chooseRow(nil, ""), func([]byte) bool { return true })
+}
+
+// CarrySigned saves the signed users of a site, including removed ones, before its logs are orphaned. The [Store]
+// later restores those that the next site lacks or has older revisions of. Errors come from the file system.
+func CarrySigned(store *segstore.Store, data string, operators operator.PublicKeys, site string) error {
+	return carry(store, data, chooseRow(operators, site), isSigned)
+}
+
+// isSigned reports whether a row has a signature, which may be invalid.
+func isSigned(row []byte) bool { return operator.Revision(row) > 0 }
+
+// carry adds the wanted rows of the table to carriedFile.
+func carry(store *segstore.Store, data string, choose func(name string, old, new []byte) table.Choice, wanted func(row []byte) bool) error {
 	path := filepath.Join(data, carriedFile)
 	rows := map[string]string{}
-	_ = atomicfile.ReadJSON(path, &rows) // exists only if an earlier startup was interrupted
-	for name, row := range table.New(table.Config{Name: userlist.Table, Store: store, MaxBytes: tableBytes, Choose: chooseRow(nil, "")}).Range("") {
-		rows[name] = string(row)
+	_ = atomicfile.ReadJSON(path, &rows) // exists if the rows that were carried last time are not in a table yet
+	for name, row := range table.New(table.Config{Name: userlist.Table, Store: store, MaxBytes: tableBytes, Choose: choose}).Range("") {
+		if wanted(row) && choose(name, []byte(rows[name]), row) == table.Replace {
+			rows[name] = string(row)
+		}
 	}
 	if len(rows) == 0 {
 		return nil
@@ -93,7 +111,12 @@ func (s *Store) openInputs() (err error) {
 	}
 	s.refresh()
 	s.carried = map[string]string{}
+	s.signed = map[string][]byte{}
 	for name, row := range rows {
+		if isSigned([]byte(row)) {
+			s.signed[name] = []byte(row)
+			continue
+		}
 		hash, wasImported := strings.CutPrefix(row, importedPrefix)
 		if !wasImported || s.hashes[name] == "" { // otherwise it will be imported again
 			s.carried[name] = hash
@@ -158,6 +181,17 @@ func (s *Store) fileHashes() map[string]string {
 	return s.hashes
 }
 
+// lacksSigned reports whether a user has a valid carried row that is newer than row, the one in the table. s.mu
+// must be held.
+func (s *Store) lacksSigned(name string, row []byte) bool {
+	carried := s.signed[name]
+	if carried == nil || bytes.Equal(carried, row) {
+		return false
+	}
+	_, _, err := s.config.Operators.Open(s.location(name), carried)
+	return err == nil && s.config.Operators.MayReplace(s.location(name), row, carried)
+}
+
 // nextRow returns the value that this gateway still has to write for a user, or "" if there is none. row is
 // the current value. s.mu must be held.
 //
@@ -191,7 +225,7 @@ func (s *Store) Run(ctx context.Context) error {
 		s.mu.Lock()
 		s.refresh()
 		content := s.accepted
-		hasCarried := len(s.carried) > 0
+		hasCarried := len(s.carried)+len(s.signed) > 0
 		s.mu.Unlock()
 		if content != done || hasCarried {
 			err := s.importInputs(ctx)
@@ -234,6 +268,10 @@ func (s *Store) importInputs(ctx context.Context) error {
 			return err
 		}
 	}
+	// An acknowledgment is not enough: it may be from a stolen gateway that never replicates the rows.
+	if slices.ContainsFunc(rows, s.isUnreplicated) {
+		return errors.New("they have not reached this gateway's replica")
+	}
 	if err := os.Remove(s.path(carriedFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -241,6 +279,7 @@ func (s *Store) importInputs(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.carried = nil
+	s.signed = nil
 	if s.file != nil {
 		s.imported = next
 	}
@@ -251,16 +290,26 @@ func (s *Store) importInputs(ctx context.Context) error {
 	return nil
 }
 
+// isUnreplicated reports whether this gateway's table still lacks the signed row that was carried for a user.
+func (s *Store) isUnreplicated(c table.Change) bool {
+	row, _ := s.table.Get(c.Key)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.lacksSigned(c.Key, row)
+}
+
 // plan returns the rows to write, and the users whose lines changed even though the file no longer controls
 // them. s.mu must be held.
 func (s *Store) plan() (rows []table.Change, conflicts []string) {
 	lines := s.fileHashes()
 	last := s.lastImport()
-	names := slices.Concat(slices.Collect(maps.Keys(lines)), slices.Collect(maps.Keys(s.carried)))
+	names := slices.Concat(slices.Collect(maps.Keys(lines)), slices.Collect(maps.Keys(s.carried)), slices.Collect(maps.Keys(s.signed)))
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
 		row, _ := s.table.Get(name)
 		switch next := s.nextRow(name, row); {
+		case s.lacksSigned(name, row):
+			rows = append(rows, table.Change{Key: name, Value: s.signed[name]})
 		case next == "" && last != nil && lines[name] != last[name]:
 			conflicts = append(conflicts, name)
 		case next != "" && next != string(row):
@@ -273,7 +322,7 @@ func (s *Store) plan() (rows []table.Change, conflicts []string) {
 func (s *Store) reportImport(rows []table.Change) {
 	var set, removed []string
 	for _, r := range rows {
-		if strings.TrimPrefix(string(r.Value), importedPrefix) == userlist.Removed {
+		if rowHash(bytes.TrimPrefix(r.Value, []byte(importedPrefix))) == userlist.Removed {
 			removed = append(removed, r.Key)
 		} else {
 			set = append(set, r.Key)

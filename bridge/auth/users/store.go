@@ -110,6 +110,14 @@ func (s *Store) latestRow(name string, row []byte) []byte {
 	return row
 }
 
+// effectiveRow returns the row that applies to a user who has this row in the table. s.mu must be held.
+func (s *Store) effectiveRow(name string, row []byte) []byte {
+	if s.lacksSigned(name, row) {
+		return s.signed[name]
+	}
+	return s.latestRow(name, row)
+}
+
 // chooseRow returns the Choose function for the table's [table.Config].
 func chooseRow(operators operator.PublicKeys, site string) func(name string, old, new []byte) table.Choice {
 	return func(name string, old, new []byte) table.Choice {
@@ -157,13 +165,13 @@ func (s *Store) openUnsigned() (err error) {
 // Get implements [Directory]. A change to the password file takes effect even before it reaches the table, so
 // that devices can authenticate while the site has no majority or the disk is full.
 func (s *Store) Get(name string) (hash string) {
-	row, _ := s.table.Get(name)
-	row = s.latestRow(name, row)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	row, _ := s.table.Get(name) // with s.mu held, or a carried row might be dropped after an older one was read
+	row = s.effectiveRow(name, row)
 	if isSignedRemoval(row) { // even with an unknown key, because a certificate with an unknown name is accepted
 		return userlist.Removed
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	s.refresh()
 	return s.resolve(name, row)
 }
@@ -192,7 +200,7 @@ func rowHash(row []byte) string { return cmp.Or(string(operator.Value(row)), use
 
 // isSignedRemoval reports whether a row removes its user and has a signature, which may be invalid.
 func isSignedRemoval(row []byte) bool {
-	return operator.Revision(row) > 0 && rowHash(row) == userlist.Removed
+	return isSigned(row) && rowHash(row) == userlist.Removed
 }
 
 // isValid reports whether a row that was not imported is signed by an operator or needs no signature. s.mu
@@ -218,7 +226,7 @@ func (s *Store) location(name string) operator.Row {
 func (s *Store) IsEmpty() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return !s.table.Exists() && len(s.hashes)+len(s.carried) == 0
+	return !s.table.Exists() && len(s.hashes)+len(s.carried)+len(s.signed) == 0
 }
 
 // AwaitCaughtUp waits until a gateway that has just started has received all of its site's changes. It
@@ -287,12 +295,12 @@ func (s *Store) List(withHashes bool) *userlist.List {
 	rows := maps.Collect(s.table.Range(""))
 	s.mu.Lock()
 	s.refresh()
-	names := slices.Concat(slices.Collect(maps.Keys(rows)), slices.Collect(maps.Keys(s.fileHashes())), slices.Collect(maps.Keys(s.carried)))
+	names := slices.Concat(slices.Collect(maps.Keys(rows)), slices.Collect(maps.Keys(s.fileHashes())), slices.Collect(maps.Keys(s.carried)), slices.Collect(maps.Keys(s.signed)))
 	s.mu.Unlock()
 	slices.Sort(names)
 	l := &userlist.List{Site: s.config.Site, NeedsSignature: len(s.config.Operators) > 0, Users: []userlist.Entry{}}
 	for _, name := range slices.Compact(names) {
-		e := s.entry(name, s.latestRow(name, rows[name]))
+		e := s.entry(name, rows[name])
 		if !withHashes {
 			e.Hash = ""
 			e.Row = ""
@@ -302,11 +310,12 @@ func (s *Store) List(withHashes bool) *userlist.List {
 	return l
 }
 
-// entry returns the list entry for one user. It locks s.mu per user, because verifying all signatures takes
-// seconds on a small board and would block authentication.
+// entry returns the list entry for a user who has this row in the table. It locks s.mu per user, because
+// verifying all signatures takes seconds on a small board and would block authentication.
 func (s *Store) entry(name string, row []byte) userlist.Entry {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	row = s.effectiveRow(name, row)
 	e := userlist.Entry{Name: name, Hash: s.resolve(name, row), Row: string(row)}
 	if e.Ignored = e.Hash == ""; e.Ignored {
 		e.Hash = rowHash(bytes.TrimPrefix(row, []byte(importedPrefix)))
@@ -333,9 +342,9 @@ func (s *Store) Unsigned() (old, ignored []string) {
 		return nil, nil
 	}
 	checks := 0
-	for name, row := range s.table.Range("") {
-		row = s.latestRow(name, row)
+	for name, stored := range s.table.Range("") {
 		s.mu.Lock()
+		row := s.effectiveRow(name, stored)
 		checked := isImported(row) || bytes.Equal(s.checked[name].value, row)
 		s.mu.Unlock()
 		if !checked {
@@ -343,7 +352,7 @@ func (s *Store) Unsigned() (old, ignored []string) {
 				continue
 			}
 		}
-		switch e := s.entry(name, row); {
+		switch e := s.entry(name, stored); {
 		case e.Ignored && e.Removed && !isSignedRemoval(row): // cannot authenticate either way
 		case e.Ignored, isImported(row) && e.Row != importedPrefix+e.Hash:
 			ignored = append(ignored, name)
