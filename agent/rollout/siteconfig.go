@@ -28,6 +28,7 @@ import (
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
+	"cistern/gossip/quorum"
 	"cistern/segstore/table"
 )
 
@@ -413,6 +414,12 @@ func (s *SiteConfig) IsChanging() bool {
 
 // check returns an error if this gateway or its site can't use a document.
 func (s *SiteConfig) check(d *configdata.Document) error {
+	// A change via the upstream names no site ID, so a stolen standby can apply an old one after promoting itself.
+	own := s.dir.State().Current
+	isAfterPromotion := own != nil && quorum.Supersedes(d.Site, own.Site)
+	if isAfterPromotion && d.Derived != nil && d.Revision < own.Revision {
+		return fault.Conflict.Errorf("it is older than this gateway's site config from before the promotion: replace it with `cistern config apply`")
+	}
 	next, err := s.dir.Validate(d)
 	if err != nil {
 		return err

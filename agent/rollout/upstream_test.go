@@ -249,3 +249,32 @@ func TestStolenGatewayCannotTamperWithChange(t *testing.T) {
 		t.Errorf("after `config apply` the site has %+v", d)
 	}
 }
+
+// promotedSite is singleNodeSite after a promotion.
+type promotedSite struct{ singleNodeSite }
+
+func (promotedSite) ID() string { return "a site-1" }
+
+// A stolen standby that has promoted itself can apply an operator's old request again. A gateway that follows it
+// neither runs the result nor admits clients, but accepts a later request.
+func TestOldRequestAfterPromotion(t *testing.T) {
+	t.Parallel()
+	s := newRemoteSite(t)
+	committed := func(seconds int64) *configdata.Document {
+		o := s.request(seconds, "log.level", "warn")
+		o.Sign(s.anna)
+		d, err := o.Derive(s.gateway.Site.ID(), nil)
+		await.NoError(t, err)
+		d.Committed = true
+		return d
+	}
+	await.NoError(t, s.dir.Commit(committed(0)))
+	s.gateway.Site = promotedSite{}
+	await.NoError(t, s.put(await.Context(t), keyCommitted, committed(-1)))
+	site, _ := s.site()
+	await.NoError(t, s.prepare(t.Context(), site, site.Committed))
+	if err := s.checkAdmission(site); err == nil || !strings.Contains(err.Error(), "before the promotion") {
+		t.Errorf("admission: got %v, want an error that names the promotion", err)
+	}
+	await.NoError(t, s.check(committed(1)))
+}
