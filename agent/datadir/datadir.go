@@ -44,6 +44,9 @@ func ForSite(c *config.Config, store *segstore.Store, log *slog.Logger) *site.Di
 			bridges.ReportOrphaned(c.Bridges, store, log)
 			return errors.Join(streams.SaveRetained(store, c.Gateway.Data, log), users.CarryOver(store, c.Gateway.Data))
 		},
+		SaveSignedUsers: func() error {
+			return users.CarrySigned(store, c.Gateway.Data, c.Site.OperatorKeys(), c.Gateway.Site)
+		},
 		SaveCursors: func(before, image *metadata.Image) error {
 			return uplink.SaveCursors(store, c.Gateway.Name, before, image)
 		},

@@ -32,6 +32,8 @@ type Dir struct {
 	SaveCursors func(before, image *metadata.Image) error
 	// SaveTables saves the retained messages and the users of a standalone gateway, before its logs are orphaned.
 	SaveTables func() error
+	// SaveSignedUsers saves the users that operators have signed, before a site's logs are orphaned.
+	SaveSignedUsers func() error
 }
 
 // ownerKey is the state key for the owner of the logs in a data directory: a site, or the gateway itself.
@@ -188,10 +190,16 @@ func (s *ReplicatedSite) claimLogs() (err error) {
 		return err
 	}
 	o := &s.owner
+	// Another gateway was promoted, or has a Raft log that contradicts this one's. No operator key was needed for
+	// that, and its users may be older.
+	wasOverruled := id == "" && o.Gateway == ""
 	if !o.IsSite {
-		if err := s.cfg.SaveTables(); err != nil {
-			return err
-		}
+		err = s.cfg.SaveTables()
+	} else if wasOverruled {
+		err = s.cfg.SaveSignedUsers()
+	}
+	if err != nil {
+		return err
 	}
 	wasRemoved := id == "" && len(state.Get(removedKey)) > 0 // the site has moved on without records that only this gateway has
 	switch {

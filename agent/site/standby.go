@@ -50,14 +50,31 @@ func (s *ReplicatedSite) checkRole() error {
 		return process.ErrRestart
 	}
 	isSuccessor := func(m gossip.Member) bool { return quorum.Supersedes(m.Meta.SiteID, s.ID()) }
-	if s.onlyVoter() == "" || !slices.ContainsFunc(s.presentMembers(), isSuccessor) {
+	present := s.presentMembers()
+	if s.onlyVoter() == "" || !slices.ContainsFunc(present, isSuccessor) {
+		return nil
+	}
+	// Only a missing member can have been promoted by an operator. Any other successor runs from the disk of
+	// a removed gateway, which may be stolen. That includes every successor of a primary without a standby.
+	if !s.missesMember(present) {
 		return nil
 	}
 	s.log.Warn("another gateway was promoted to primary: this one restarts and joins it, and its records are still drained")
 	if err := state.PutSync(rejoinKey, []byte(s.ID())); err != nil {
 		return err
 	}
-	return s.restartWithoutLogs()
+	return process.ErrRestart
+}
+
+// missesMember reports whether another member is absent, or present with a different site ID.
+func (s *ReplicatedSite) missesMember(present []gossip.Member) bool {
+	for _, member := range s.Image().Members {
+		isInSite := func(m gossip.Member) bool { return m.Name == member.Name && m.Meta.SiteID == s.ID() }
+		if member.Name != s.name && !slices.ContainsFunc(present, isInSite) {
+			return true
+		}
+	}
+	return false
 }
 
 // changeRole completes the change for which checkRole has restarted the gateway. It can be repeated after a
@@ -103,5 +120,9 @@ func (s *ReplicatedSite) forgetSupersededSite() error {
 		return err
 	}
 	s.cfg.saveLastCursors(&owner)
+	owner.Gateway = "" // claimLogs orphans the logs
+	if err := owner.save(s.store.State()); err != nil {
+		return err
+	}
 	return quorum.Forget(s.cfg.quorumDir())
 }
