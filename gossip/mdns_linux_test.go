@@ -139,7 +139,7 @@ func joinDespiteFlood() error {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	for _, g := range gateways {
-		go g.Run(ctx) //nolint:errcheck // surfaces as the timeout below
+		go g.Run(ctx)
 	}
 	if !await.Until(func() bool { return !gateways[0].hasNoPeers() && !gateways[1].hasNoPeers() }) {
 		return fmt.Errorf("not joined during a flood: c found %v", gateways[0].neighbors.list())
