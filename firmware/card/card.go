@@ -36,9 +36,16 @@ var setup []byte
 
 // trigger only queues a systemd unit, because a boothook runs before the system is up and must not wait for
 // it. The unit exists once the package has been installed; until then a transient one is used.
+//
+// The unit runs between two stages of cloud-init, so that they never change the same thing at once:
+//   - after the network stage, which sets the host name, /etc/hosts and the user. Without a network it gives up in a minute.
+//   - before the config stage, which may reboot, and so before the final stage, whose apt waits only 30 s for dpkg's lock.
+//   - before avahi, which would announce the host name from Imager, although that may belong to another gateway.
 const trigger = `#cloud-boothook
 #!/bin/sh
-[ ! -e /boot/firmware/cistern/setup ] || systemctl --no-block start cistern-card 2>/dev/null || systemd-run --no-block -u cistern-card sh /boot/firmware/cistern/setup
+[ ! -e /boot/firmware/cistern/setup ] || systemctl --no-block start cistern-card 2>/dev/null || systemd-run --no-block -u cistern-card \
+	-p Type=oneshot -p 'After=cloud-init-network.service NetworkManager.service' -p 'Before=cloud-config.service avahi-daemon.service' \
+	sh /boot/firmware/cistern/setup
 `
 
 // Names on the FAT partition.

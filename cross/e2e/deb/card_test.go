@@ -32,7 +32,7 @@ func TestCard(t *testing.T) {
 	c.checkOutput("systemctl is-enabled cistern; hostname; getent hosts gateway-1; id anna; nmcli -g NAME connection; cat /etc/systemd/timesyncd.conf.d/*",
 		"enabled\ngateway-1\n127.0.1.1", "plant\n", "NTP="+workstationAddress)
 	c.checkOutput("systemctl cat cistern", "SupplementaryGroups=gpio")
-	c.checkOutput("systemd-analyze cat-config systemd/system.conf", "\nRuntimeWatchdogSec=15\n")
+	c.checkOutput("systemctl show -p RuntimeWatchdogUSec", "=1min\n")
 	c.checkOutput("cd /etc/cistern; stat -c '%U:%G %a %n' site.key users gateway.toml; test ! -e wifi.nmconnection",
 		"root:cistern 640 site.key\nroot:cistern 640 users\n")
 
@@ -75,7 +75,7 @@ func TestInterruptedSetup(t *testing.T) {
 	c := newContainer(d, 1)
 	putFiles(t, c.drive(), stockFiles)
 	c.card(debFile(t, older, "amd64"))
-	for _, file := range []string{"usr/bin/cistern.dpkg-new", "usr/bin/cistern", "etc/cistern/site.key", "var/lib/cistern/site.json", "boot/firmware/cistern/installed"} {
+	for _, file := range []string{"etc/cistern/site.key", "var/lib/cistern/site.json", "boot/firmware/cistern/installed", "usr/bin/cistern.dpkg-new", "usr/bin/cistern"} {
 		c.boot(true)
 		c.run(fmt.Sprintf("until [ -e /%s ] || [ ! -e /boot/firmware/cistern ]; do :; done; systemctl kill -s STOP cistern-card || true", file))
 	}
@@ -117,6 +117,7 @@ func TestOnlyCardFlashedAgain(t *testing.T) {
 	c.card(deb, "--name=from-imager")
 	c.boot(true)
 	c.run(until(waitsForSite))
+	c.awaitCloudInit()
 	c.kill()
 	c.card(deb, "--first")
 	c.boot(true)
@@ -146,11 +147,13 @@ func TestCardsFormOneSite(t *testing.T) {
 	second, secondOut := newCard()
 	second.boot(true)
 	second.run(until(waitsForSite))
+	second.awaitCloudInit()
 	second.kill()
 
 	t.Log("one card works by itself")
 	first.boot(true)
 	first.awaitReady()
+	first.awaitCloudInit()
 	site := first.checkOutput(siteID, `"`)
 	laptop.run(until("getent hosts pi.local"))
 	laptop.run(printed(t, firstOut, "mosquitto_pub"))
@@ -167,6 +170,7 @@ func TestCardsFormOneSite(t *testing.T) {
 	third.boot(true)
 	for c, out := range map[*container]string{second: secondOut, third: thirdOut} {
 		c.awaitReady()
+		c.awaitCloudInit()
 		c.checkOutput(until("cistern partitions | grep '^mqtt/0 .* 3 of 3'")+"; "+siteID, site)
 		laptop.run(printed(t, out, "mosquitto_pub"))
 	}
