@@ -81,6 +81,11 @@ type Drive struct {
 	// may then have cached the missing file.
 	MayIgnoreTrigger bool
 
+	// LacksImagerSettings reports whether the SD card will boot for the first time without a user, SSH or WiFi. Either
+	// the customization was skipped, or it was entered in Raspberry Pi Imager 1. That version does not know the
+	// settings format of current images, and silently writes nothing but a WiFi country, so the two look the same.
+	LacksImagerSettings bool
+
 	dir string
 }
 
@@ -112,6 +117,7 @@ func Open(dir string) (*Drive, error) {
 	// The first boot removes the word "resize" from the kernel's command line.
 	hasBooted := !slices.Contains(strings.Fields(string(kernelLine)), "resize")
 	d.MayIgnoreTrigger = hasBooted && len(existing) == 0
+	d.LacksImagerSettings = !hasBooted && !d.hasSettings()
 	d.IsInstalled = d.Identity != Identity{} && (hasBooted || !d.has(setupFile))
 	d.Identity.FirstOfSite = d.Identity.FirstOfSite && d.has(firstFile)
 	d.Identity.FirstOfName = d.Identity.FirstOfName && !d.IsInstalled
@@ -125,6 +131,17 @@ func (d *Drive) path(name string) string { return filepath.Join(d.dir, filepath.
 func (d *Drive) has(name string) bool {
 	_, err := os.Stat(d.path(name))
 	return err == nil
+}
+
+// hasSettings reports whether user-data has more than the image's comments, or a user was set up without Imager.
+func (d *Drive) hasSettings() bool {
+	userData, _ := os.ReadFile(d.path("user-data"))
+	for line := range strings.Lines(string(userData)) {
+		if line = strings.TrimSpace(line); line != "" && !strings.HasPrefix(line, "#") {
+			return true
+		}
+	}
+	return d.has("userconf.txt") || d.has("userconf")
 }
 
 // architectures tells the system by its kernels. A 32-bit image has the 64-bit kernel too.

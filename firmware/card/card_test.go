@@ -98,6 +98,26 @@ func TestBootedCard(t *testing.T) {
 	}
 }
 
+// The files follow Raspberry Pi Imager 1.9.6 and 2.0.11, shortened.
+func TestLacksImagerSettings(t *testing.T) {
+	const stock = "#cloud-config\n\n# This is the user-data configuration file for cloud-init.\r\n  #hostname: raspberrypi\n"
+	for name, test := range map[string]struct {
+		files map[string]string
+		want  bool
+	}{
+		"Imager 1, or no customization": {map[string]string{"user-data": stock}, true},
+		"Imager 1 with WiFi":            {map[string]string{"user-data": stock, "cmdline.txt": "rootwait resize cfg80211.ieee80211_regdom=DE"}, true},
+		"Imager 1 with an image file":   {map[string]string{"user-data": "#cloud-config\nhostname: pi\nusers:\n- name: anna\n"}, false},
+		"Imager 2":                      {map[string]string{"user-data": "#cloud-config\nmanage_resolv_conf: false\n\nhostname: pi\n"}, false},
+		"a user without Imager":         {map[string]string{"user-data": stock, "userconf.txt": "anna:hash"}, false},
+		"booted, maybe with a keyboard": {map[string]string{"user-data": stock, "cmdline.txt": "rootwait"}, false},
+	} {
+		if got := open(t, flashed(t, test.files)).LacksImagerSettings; got != test.want {
+			t.Errorf("%s: got %t, want %t", name, got, test.want)
+		}
+	}
+}
+
 // An SD card that is missing a file has no setup script and no keys, not even those from an earlier Write.
 func TestIncompleteCardInstallsNothing(t *testing.T) {
 	d := open(t, flashed(t, nil))
