@@ -256,7 +256,7 @@ func newContainer(d *workstation, n int) *container {
 	putFiles(d.t, c.drive(), imagerFiles)
 	d.repository.Do(func() { d.serveRepository(c.root) })
 	// The journal is volatile, and the container has ended by the time of the cleanup.
-	putFiles(d.t, c.root, map[string]string{units + "/test-log.service": "[Service]\nExecStart=journalctl -f -n all -u cistern*\nStandardOutput=append:/var/log/test.log\n"})
+	putFiles(d.t, c.root, map[string]string{units + "/test-log.service": "[Service]\nExecStart=journalctl -f -n all -u cistern -u cistern-card\nStandardOutput=append:/var/log/test.log\n"})
 	enable(d.t, c.root, "test-log.service", "multi-user.target")
 	d.t.Cleanup(func() {
 		if d.t.Failed() {
@@ -289,7 +289,7 @@ func (c *container) boot(hasCable bool) {
 	if hasCable {
 		network, repository = "--network-bridge=br0", workstationRepository
 	}
-	c.process = c.workstation.command("systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--resolv-conf=off", "--kill-signal=SIGKILL", network,
+	c.process = c.workstation.command("systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--resolv-conf=off", "--timezone=off", "--kill-signal=SIGKILL", network,
 		fmt.Sprintf("--machine=%s-%d", strings.ReplaceAll(c.ip, ".", ""), boots.Add(1)), "--setenv=SYSTEMD_CGROUP_ENABLE_LEGACY_FORCE=1", "--boot", "--directory", c.root)
 	if c.isRaspios {
 		putFiles(c.t, c.root, map[string]string{aptSources: repository})
