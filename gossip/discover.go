@@ -20,6 +20,7 @@ import (
 	"golang.org/x/net/ipv6"
 
 	"cistern/gossip/base/retry"
+	"cistern/gossip/transport/sitekey"
 )
 
 const (
@@ -32,7 +33,7 @@ const (
 	neighborTTL  = 10 * time.Minute
 )
 
-// neighbors is the set of this site's gateways that were discovered through mDNS.
+// neighbors is a set of addresses that were discovered through mDNS.
 type neighbors struct {
 	mu   sync.Mutex
 	seen map[netip.AddrPort]time.Time
@@ -137,6 +138,13 @@ func (m *Membership) mdnsTags() (tags []string) {
 	return tags
 }
 
+// proofTag returns the TXT tag that authenticates an announced address. Anyone can copy mdnsTags, and could
+// otherwise crowd out the site's gateways with addresses of their own.
+func proofTag(k sitekey.Key, addr netip.AddrPort) string {
+	withoutZone := netip.AddrPortFrom(addr.Addr().WithZone(""), addr.Port()) // as it is in a response
+	return "proof=" + k.AddressProof(withoutZone.String())
+}
+
 // noLog discards the output of the mdns package, which logs every packet that it can't parse.
 var noLog = log.New(io.Discard, "", 0)
 
@@ -144,6 +152,9 @@ var noLog = log.New(io.Discard, "", 0)
 func (m *Membership) announce(iface *net.Interface) (stop func() error, err error) {
 	self := m.transport.advertise
 	txt := m.mdnsTags()
+	for _, k := range m.keys.all {
+		txt = append(txt, proofTag(k, self))
+	}
 	if m.config.Site != "" {
 		txt = append(txt, "name="+m.config.Site)
 	}
@@ -154,7 +165,7 @@ func (m *Membership) announce(iface *net.Interface) (stop func() error, err erro
 	if err != nil {
 		return nil, err
 	}
-	server, err := mdns.NewServer(&mdns.Config{Zone: zone, Iface: iface, Logger: noLog})
+	server, err := mdns.NewServer(&mdns.Config{Zone: hostZone{zone, m.config.VIP}, Iface: iface, Logger: noLog})
 	if err != nil {
 		return nil, err
 	}
@@ -165,7 +176,7 @@ func (m *Membership) announce(iface *net.Interface) (stop func() error, err erro
 // did, counting this gateway itself. The mdns package's client is not used because it requires a default
 // route and merges responses from gateways that have the same name.
 func (m *Membership) discover(ctx context.Context, iface *net.Interface) (responded bool, err error) {
-	c, err := sendQuery(m.transport.advertise.Addr().Is4(), iface)
+	c, err := sendQuery(mdnsService+".local.", dns.TypePTR, m.transport.advertise.Addr().Is4(), iface)
 	if err != nil {
 		return false, err
 	}
@@ -179,20 +190,34 @@ func (m *Membership) discover(ctx context.Context, iface *net.Interface) (respon
 		if err != nil { // the deadline has passed, or ctx was canceled
 			return responded, nil
 		}
-		if addr, ok := m.neighbor(parseResponse(packet[:n])); ok {
+		if m.addNeighbor(parseResponse(packet[:n])) {
 			responded = true
-			m.neighbors.add(addr)
 		}
 	}
 }
 
-// sendQuery sends a query for the service and returns the socket on which the responses will arrive. If iface
+// addNeighbor stores the address in a response, and reports whether it is proven to be from this site.
+func (m *Membership) addNeighbor(e *mdns.ServiceEntry) (proven bool) {
+	addr, ok := m.neighbor(e)
+	if !ok {
+		return false
+	}
+	proven = slices.ContainsFunc(m.keys.all, func(k sitekey.Key) bool { return slices.Contains(e.InfoFields, proofTag(k, addr)) })
+	if proven {
+		m.neighbors.add(addr)
+	} else {
+		m.unproven.add(addr)
+	}
+	return proven
+}
+
+// sendQuery sends a query for a name and returns the socket on which the responses will arrive. If iface
 // is nil, the routing table selects the interface.
-func sendQuery(isIPv4 bool, iface *net.Interface) (*net.UDPConn, error) {
+func sendQuery(name string, recordType uint16, isIPv4 bool, iface *net.Interface) (*net.UDPConn, error) {
 	if iface != nil && iface.Flags&net.FlagMulticast == 0 {
 		return nil, fmt.Errorf("interface %s does not support multicast", iface.Name)
 	}
-	query, err := (&dns.Msg{Question: []dns.Question{{Name: mdnsService + ".local.", Qtype: dns.TypePTR, Qclass: dns.ClassINET}}}).Pack()
+	query, err := (&dns.Msg{Question: []dns.Question{{Name: name, Qtype: recordType, Qclass: dns.ClassINET}}}).Pack()
 	if err != nil {
 		return nil, err
 	}
