@@ -35,9 +35,16 @@ var setup []byte
 
 // trigger only queues a systemd unit, because a boothook runs before the system is up and must not wait for
 // it. The unit exists once the package has been installed; until then a transient one is used.
+//
+// The unit runs between two stages of cloud-init, so that they never change the same thing at once:
+//   - after the network stage, which sets the host name, /etc/hosts and the user. Without a network it gives up in a minute.
+//   - before the config stage, which may reboot, and so before the final stage, whose apt waits only 30 s for dpkg's lock.
+//   - before avahi, which would announce the host name from Imager, although that may belong to another gateway.
 const trigger = `#cloud-boothook
 #!/bin/sh
-[ ! -e /boot/firmware/cistern/setup ] || systemctl --no-block start cistern-card 2>/dev/null || systemd-run --no-block -u cistern-card sh /boot/firmware/cistern/setup
+[ ! -e /boot/firmware/cistern/setup ] || systemctl --no-block start cistern-card 2>/dev/null || systemd-run --no-block -u cistern-card \
+	-p Type=oneshot -p 'After=cloud-init-network.service NetworkManager.service' -p 'Before=cloud-config.service avahi-daemon.service' \
+	sh /boot/firmware/cistern/setup
 `
 
 // Names on the FAT partition.
@@ -76,6 +83,11 @@ type Drive struct {
 	// may then have cached the missing file.
 	MayIgnoreTrigger bool
 
+	// LacksImagerSettings reports whether the SD card will boot for the first time without a user, SSH or WiFi. Either
+	// the customization was skipped, or it was entered in Raspberry Pi Imager 1. That version does not know the
+	// settings format of current images, and silently writes nothing but a WiFi country, so the two look the same.
+	LacksImagerSettings bool
+
 	dir string
 }
 
@@ -107,6 +119,7 @@ func Open(dir string) (*Drive, error) {
 	// The first boot removes the word "resize" from the kernel's command line.
 	hasBooted := !slices.Contains(strings.Fields(string(kernelLine)), "resize")
 	d.MayIgnoreTrigger = hasBooted && len(existing) == 0
+	d.LacksImagerSettings = !hasBooted && !d.hasSettings()
 	// The setup script deletes its files, but they are also missing if Write was interrupted.
 	isInterrupted := d.Identity.Token != ""
 	hasSetupRun := !d.has(setupFile) && (hasBooted || !isInterrupted)
@@ -126,6 +139,17 @@ func (d *Drive) path(name string) string { return filepath.Join(d.dir, filepath.
 func (d *Drive) has(name string) bool {
 	_, err := os.Stat(d.path(name))
 	return err == nil
+}
+
+// hasSettings reports whether user-data has more than the image's comments, or a user was set up without Imager.
+func (d *Drive) hasSettings() bool {
+	userData, _ := os.ReadFile(d.path("user-data"))
+	for line := range strings.Lines(string(userData)) {
+		if line = strings.TrimSpace(line); line != "" && !strings.HasPrefix(line, "#") {
+			return true
+		}
+	}
+	return d.has("userconf.txt") || d.has("userconf")
 }
 
 // architectures tells the system by its kernels. A 32-bit image has the 64-bit kernel too.
