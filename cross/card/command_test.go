@@ -339,12 +339,21 @@ func TestPrintedCommandsFollowTheConfig(t *testing.T) {
 	expect(t, w.run("pi", true, drive), `-h 10\.0\.0\.5 -p 1883 -u USER -P PASSWORD `, `https://10\.0\.0\.5:8443`)
 }
 
+// Imager 1 leaves the image's user-data, which has only comments.
+func TestCardFromImager1(t *testing.T) {
+	w := newWorkstation(t)
+	expect(t, w.run("gateway-1", true, flash(t, "#cloud-config\n#hostname: raspberrypi\n"), kafka), "Warning: .*Imager 1", "add --name gateway-1 --first")
+	if out := w.run("pi", false, flash(t, "hostname: pi")); strings.Contains(out, "Imager") {
+		t.Errorf("got\n%swant no warning for a card from Imager 2", out)
+	}
+}
+
 func TestThirdCardPrintsTheVirtualIP(t *testing.T) {
 	w := newWorkstation(t)
 	if out := w.run("gateway-1", true, flash(t, ""), kafka) + w.run("gateway-2", false, flash(t, "")); strings.Contains(out, "virtual_ip") {
 		t.Errorf("got\n%swant no virtual IP before the third card", out)
 	}
-	third := flash(t, "")
+	third := flash(t, "hostname: gateway-3")
 	expect(t, w.run("gateway-3", false, third), `config set site\.virtual_ip=ADDRESS/24 --gateway gateway-3\.local --key-file `, `cistern-site-vip\.local`)
 
 	writeFiles(t, w.site, map[string]string{"cistern.toml": strings.Replace(readFiles(t, w.site)["cistern.toml"], "# virtual_ip", "virtual_ip", 1)})

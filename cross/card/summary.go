@@ -39,6 +39,10 @@ func (c *command) printSummary(conf *config.Config) {
 		c.printf("Warning: the card seems to have booted without Cistern, and may ignore the new files. If so, run on it:\n")
 		c.printf("    sudo sh /boot/firmware/cistern/setup\n")
 	}
+	if c.drive.LacksImagerSettings {
+		c.printf("Warning: the card has no user, SSH or WiFi. Raspberry Pi Imager 1 can't set them on this system, and does not\n")
+		c.printf("say so. The gateway works on a cable without them. Otherwise flash the card with Imager 2, and add %s.\n", c.flagsAfterFlashing())
+	}
 	c.printf("Eject it, and boot the Pi from it. Anyone with the card can read the site's keys.\n\n")
 	c.printPublish(conf)
 	c.printWebUI(conf)
@@ -48,6 +52,14 @@ func (c *command) printSummary(conf *config.Config) {
 	if len(c.otherGateways()) >= 2 {
 		c.printFailover(conf)
 	}
+}
+
+// flagsAfterFlashing returns the flags with which a new card takes this one's place.
+func (c *command) flagsAfterFlashing() string {
+	if c.startsSite {
+		return "--name " + c.name + " --first"
+	}
+	return "--name " + c.name
 }
 
 func (c *command) printUpstream(conf *config.Config) {
