@@ -80,6 +80,9 @@ func (c *command) run(args []string) (err error) {
 	if err := c.writeCard(packages); err != nil {
 		return err
 	}
+	if err := c.site.keepPackages(packages); err != nil {
+		return err
+	}
 	c.printSummary(&conf)
 	return nil
 }

@@ -315,6 +315,9 @@ func TestFilesOnTheCard(t *testing.T) {
 	if diff := cmp.Diff([]string{"acl", "cistern.toml", "gateway.toml", "secrets/password", "site.key", "tls.key", "tls.pem", "users", "wifi.nmconnection"}, got); diff != "" {
 		t.Error(diff)
 	}
+	if readFiles(t, w.site)["packages/p.deb"] != "package" {
+		t.Error("the site's directory lacks the package, which an upgrade needs for its rollback")
+	}
 }
 
 func expect(t *testing.T, out string, patterns ...string) {
@@ -343,7 +346,7 @@ func TestPrintedCommandsFollowTheConfig(t *testing.T) {
 func TestCardFromImager1(t *testing.T) {
 	w := newWorkstation(t)
 	expect(t, w.run("gateway-1", true, flash(t, "#cloud-config\n#hostname: raspberrypi\n"), kafka), "Warning: .*Imager 1", "add --name gateway-1 --first")
-	if out := w.run("pi", false, flash(t, "hostname: pi")); strings.Contains(out, "Imager") {
+	if out := w.run("pi", false, flash(t, "hostname: pi")); strings.Contains(out, "Warning") {
 		t.Errorf("got\n%swant no warning for a card from Imager 2", out)
 	}
 }

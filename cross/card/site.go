@@ -24,6 +24,7 @@ import (
 // Names in a site's directory, besides the config and the site key.
 const (
 	gatewaysDir    = "gateways" // NAME.toml is the overlay of each card that was made, and NAME.tls/ has its certificate
+	packagesDir    = "packages" // each version that went onto a card
 	usersFile      = "users"
 	aclFile        = "acl"
 	deviceUser     = "device"
@@ -108,6 +109,9 @@ const gitignore = `# Secrets must not be in git. Keep a copy in a safe place.
 *.nmconnection
 users
 *password*
+
+# These are only large.
+*.deb
 `
 
 // siteDir is the directory on the workstation from which all cards of a site are made.
@@ -265,6 +269,24 @@ func (s *siteDir) forget(gateway string) {
 		_ = os.Remove(s.overlay(gateway))
 		_ = os.RemoveAll(s.certificateDir(gateway))
 	}
+}
+
+// keepPackages copies the packages into the site's directory. An upgrade needs the running version for its rollback,
+// and by then the clone is newer.
+func (s *siteDir) keepPackages(packages map[string]string) error {
+	if err := atomicfile.MkdirAll(s.path(packagesDir), 0o700); err != nil {
+		return err
+	}
+	for _, file := range packages {
+		content, err := os.ReadFile(file)
+		if err != nil {
+			return err
+		}
+		if err := atomicfile.WriteBytes(filepath.Join(s.path(packagesDir), filepath.Base(file)), content); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (s *siteDir) setBrokers(brokers []string) error {

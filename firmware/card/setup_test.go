@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// The setup script waits for either of dpkg's locks, installs the package, and keeps a copy. dpkg is real, and installs
+// The setup script waits for either of dpkg's locks, and installs the package. dpkg is real, and installs
 // into a scratch directory. The package is empty, the card has no config, and systemctl, fstrim and sync are stubs.
 // cross/e2e/deb boots complete cards.
 func TestSetupWaitsForDpkgLock(t *testing.T) {
@@ -38,8 +38,8 @@ func TestSetupWaitsForDpkgLock(t *testing.T) {
 			if err := script.Wait(); err != nil {
 				t.Fatalf("%v\n%s", err, log)
 			}
-			got := s.run(`dpkg-query -W -f '${Status}\n' cistern; ls bootfs; ls root/var/cache/apt/archives`)
-			if want := "install ok installed\ncistern_1.0_" + s.arch + ".deb\n"; got != want {
+			got := s.run(`dpkg-query -W -f '${Status}\n' cistern; ls bootfs`)
+			if want := "install ok installed\n"; got != want {
 				t.Errorf("got\n%swant\n%s", got, want)
 			}
 		})

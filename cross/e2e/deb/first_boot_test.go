@@ -42,7 +42,6 @@ func TestFirstBoot(t *testing.T) {
 		c.boot(true)
 		c.checkFirstBoot()
 		c.checkOutput(awaitReady+"; dpkg -s avahi-daemon", "+update\n")
-		c.checkOutput("dpkg-deb --field /var/cache/apt/archives/cistern_"+older+"_amd64.deb Version", older)
 	})
 	// A container installs the package in a second or two, which hides most collisions. Here the first update of the
 	// manual's index, under dpkg's lock, takes longer than the 30 s that cloud-init waits for that lock.
