@@ -33,7 +33,7 @@ const (
 	neighborTTL  = 10 * time.Minute
 )
 
-// neighbors is a set of addresses that were discovered through mDNS.
+// neighbors is the set of this site's gateways that were discovered through mDNS.
 type neighbors struct {
 	mu   sync.Mutex
 	seen map[netip.AddrPort]time.Time
@@ -196,19 +196,16 @@ func (m *Membership) discover(ctx context.Context, iface *net.Interface) (respon
 	}
 }
 
-// addNeighbor stores the address in a response, and reports whether it is proven to be from this site.
-func (m *Membership) addNeighbor(e *mdns.ServiceEntry) (proven bool) {
+// addNeighbor stores the address in a response if it is proven to be from this site, and reports whether it is. A gateway
+// of an earlier version sends no proof, but finds this one with its own queries.
+func (m *Membership) addNeighbor(e *mdns.ServiceEntry) bool {
 	addr, ok := m.neighbor(e)
-	if !ok {
+	isProven := func(k sitekey.Key) bool { return slices.Contains(e.InfoFields, proofTag(k, addr)) }
+	if !ok || !slices.ContainsFunc(m.keys.all, isProven) {
 		return false
 	}
-	proven = slices.ContainsFunc(m.keys.all, func(k sitekey.Key) bool { return slices.Contains(e.InfoFields, proofTag(k, addr)) })
-	if proven {
-		m.neighbors.add(addr)
-	} else {
-		m.unproven.add(addr)
-	}
-	return proven
+	m.neighbors.add(addr)
+	return true
 }
 
 // sendQuery sends a query for a name and returns the socket on which the responses will arrive. If iface

@@ -42,19 +42,5 @@ func TestResponsesWithoutKey(t *testing.T) {
 		if took := time.Since(responded); took > 10*time.Second {
 			t.Errorf("joining took %s", took)
 		}
-		if n := len(b.unproven.list()); n > maxNeighbors {
-			t.Errorf("%d addresses are stored, want at most %d", n, maxNeighbors)
-		}
-	})
-}
-
-// Earlier versions of Cistern respond without a proof.
-func TestResponseFromEarlierVersion(t *testing.T) {
-	inBubble(t, func(t *testing.T, n *memoryNetwork) {
-		k := newKey(t)
-		a := n.start(t, Config{Name: "a", Key: k})
-		b := n.start(t, Config{Name: "b", Key: k})
-		b.respond(a.transport.advertise)
-		b.seesState("a", Alive)
 	})
 }

@@ -22,9 +22,6 @@ import (
 // maxJoin is the maximum number of addresses tried at once.
 const maxJoin = 64
 
-// maxUnproven is how many of them may be from mDNS responses without a proof.
-const maxUnproven = 4
-
 // startupPeriod is how long after startup a gateway also joins members that it already sees. See joinPresent.
 const startupPeriod = 30 * time.Second
 
@@ -160,10 +157,6 @@ func (j *joiner) missing(ctx context.Context) []netip.AddrPort {
 	}
 	for _, s := range addresses {
 		addrs = append(addrs, j.resolve(ctx, s, present)...)
-	}
-	if j.m.hasNoPeers() { // one gateway of an earlier version is enough, since it knows the others
-		unproven := j.m.unproven.list()
-		addrs = append(addrs, unproven[:min(len(unproven), maxUnproven)]...)
 	}
 	seen := map[netip.AddrPort]bool{}
 	kept := addrs[:0]

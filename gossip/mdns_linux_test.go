@@ -108,7 +108,7 @@ func mdnsChild() int {
 }
 
 // joinDespiteFlood starts two gateways while a host without the key responds to each query with new addresses. The
-// gateways' own responses arrive only after that host has filled their lists.
+// gateways' own responses arrive only after a first query, to which only that host responds.
 func joinDespiteFlood() error {
 	key := sitekey.Key{4}
 	stranger, err := net.ListenMulticastUDP("udp4", interfaceFor(netip.MustParseAddr("10.99.0.3")), &net.UDPAddr{IP: net.IPv4(224, 0, 0, 251), Port: 5353})
@@ -129,10 +129,8 @@ func joinDespiteFlood() error {
 		if err != nil {
 			return err
 		}
-		for len(m.unproven.list())+len(m.neighbors.list()) < maxNeighbors {
-			if _, err := m.discover(context.Background(), interfaceFor(m.transport.advertise.Addr())); err != nil {
-				return err
-			}
+		if _, err := m.discover(context.Background(), interfaceFor(m.transport.advertise.Addr())); err != nil {
+			return err
 		}
 		gateways = append(gateways, m)
 	}
@@ -162,7 +160,7 @@ func flood(c *net.UDPConn, tags []string) {
 		for i := range maxNeighbors {
 			next++
 			ip, port := net.IPv4(10, 99, 0, byte(3+i)), next
-			if i < maxUnproven {
+			if i < 4 {
 				ip, port = net.IPv4(10, 99, 0, byte(i)), 7000
 			}
 			response, _ := (&dns.Msg{Answer: []dns.RR{&dns.SRV{Hdr: header(dns.TypeSRV), Port: port, Target: "x."},

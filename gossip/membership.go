@@ -52,7 +52,6 @@ type Membership struct {
 	logWriter *logWriter
 	keys      *keys
 	neighbors neighbors // discovered through mDNS
-	unproven  neighbors // the same without a valid proofTag: earlier versions of Cistern, or hosts without the key
 	idle      idleState
 	messages  chan []byte
 

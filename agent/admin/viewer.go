@@ -138,7 +138,7 @@ type privilege struct {
 var (
 	readMessages = privilege{isGranted: func(v *viewer) bool { return v.rejection == nil }} // the ACL applies to each topic
 	seeDevices   = privilege{(*viewer).maySeeDevices, "only a user whom the ACL allows to read all topics (topic read #) may see this"}
-	act          = privilege{(*viewer).mayAct, "this needs `topic readwrite #` below your `user` line in the ACL (acl_file), and no deny rule"}
+	act          = privilege{(*viewer).mayAct, "only a user with `topic readwrite #` under its own name in the ACL (acl_file), and no deny rule, may do this"}
 )
 
 // require returns a handler that passes only the viewers with the privilege on to h.

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"cistern/agent/access"
 	"cistern/agent/admin"
@@ -28,6 +29,7 @@ import (
 	"cistern/bridge/auth/users"
 	"cistern/bridge/drain/preflight"
 	"cistern/gossip/base/fault"
+	"cistern/gossip/base/human"
 	"cistern/gossip/base/sys"
 	"cistern/gossip/transport/sitekey"
 	"cistern/segstore"
@@ -78,10 +80,20 @@ func Config(c config.Config) (warnings []string, err error) {
 	return warnings, errors.Join(streams.CheckRoutes(&c), bridges.Check(&c), uplink.Check(&c), keyErr)
 }
 
-// Upstream is [uplink.Try].
+// upstreamTimeout limits the check of the upstream. Connections and requests have their own, shorter timeouts.
+const upstreamTimeout = time.Minute
+
+// Upstream is [uplink.Try] with a time limit, which becomes a finding if it is reached.
 func Upstream(ctx context.Context, c config.Config) (preflight.Report, error) {
 	c.Gateway.Name = datadir.Name(&c.Gateway)
-	return uplink.Try(ctx, &c)
+	ctx, cancel := context.WithTimeout(ctx, upstreamTimeout)
+	defer cancel()
+	report, err := uplink.Try(ctx, &c)
+	if ctx.Err() != nil {
+		report.Findings = append(report.Findings, preflight.Finding{Result: preflight.Failed, Subject: "time limit",
+			Text: "the check did not finish within " + human.Age(upstreamTimeout), Fix: "check the link, and run the check again"})
+	}
+	return report, err
 }
 
 // Start checks whether the gateway can start on this host, that is, open the data directory and listen

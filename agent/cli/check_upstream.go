@@ -1,11 +1,9 @@
 package cli
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"strings"
-	"time"
 	"unicode/utf8"
 
 	"github.com/spf13/cobra"
@@ -16,9 +14,6 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// upstreamTimeout limits the check of the upstream. Connections and requests have their own, shorter timeouts.
-const upstreamTimeout = time.Minute
-
 // checkUpstream tests the upstream in conf, if there is one, and prints the result. conf must come from
 // gatewayFlags.load: with root privileges, a malicious site config could have any file sent to a server as a
 // password.
@@ -28,15 +23,9 @@ func checkUpstream(c *cobra.Command, conf config.Config) error {
 	}
 	out := c.OutOrStdout()
 	fmt.Fprintf(out, "\nTrying the upstream %s\n", strings.Join(conf.Uplink.Addresses(), ", "))
-	ctx, cancel := context.WithTimeout(c.Context(), upstreamTimeout)
-	defer cancel()
-	report, err := check.Upstream(ctx, conf)
+	report, err := check.Upstream(c.Context(), conf)
 	if err = errors.Join(err, c.Context().Err()); err != nil {
 		return err
-	}
-	if ctx.Err() != nil {
-		report.Findings = append(report.Findings, preflight.Finding{Result: preflight.Failed, Subject: "time limit",
-			Text: "the check did not finish within " + human.Age(upstreamTimeout), Fix: "check the link, and run the check again"})
 	}
 	var b strings.Builder
 	showUpstream(&b, newColors(out), &report)

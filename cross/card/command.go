@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"crypto/rand"
 	"crypto/tls"
 	"encoding/json"
@@ -26,13 +27,12 @@ import (
 type command struct {
 	out         io.Writer
 	build       func(dir string, architectures []string) (packages map[string]string, err error)
-	tryUpstream func(config.Config) (preflight.Report, error)
+	tryUpstream func(context.Context, config.Config) (preflight.Report, error)
 
 	options
-	drive  *card.Drive
-	imager imagerSettings
-	site   *siteDir
-	ca     *tls.Certificate // nil if the config has no use for it
+	drive *card.Drive
+	site  *siteDir
+	ca    *tls.Certificate // nil if the config has no use for it
 
 	upstreamFailed bool
 	isFirstOfSite  bool // no card of the site has run before
@@ -47,7 +47,6 @@ func (c *command) run(args []string) (err error) {
 	if c.drive, err = card.Open(c.options.drive); err != nil {
 		return fmt.Errorf("%s: %w", c.options.drive, err)
 	}
-	c.imager = readImagerSettings(c.options.drive)
 	if err := errors.Join(checkBrokers(c.brokers), checkName(c.name)); err != nil {
 		return err
 	}
@@ -146,7 +145,7 @@ func (c *command) createSite() error {
 func (c *command) chooseName() error {
 	c.name = strings.ToLower(c.name)
 	own := c.drive.Identity.Gateway
-	wanted := c.imager.hostname()
+	wanted := imagerHostname(c.options.drive)
 	switch {
 	case c.drive.IsInstalled && cmp.Or(c.name, own) != own:
 		return fmt.Errorf("this card is the gateway %s, and can't be renamed: omit --name, or flash the card again, which erases its records", own)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"io/fs"
 	"maps"
@@ -16,6 +17,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/twmb/franz-go/pkg/kfake"
 
+	"cistern/agent/check"
 	"cistern/agent/config"
 	"cistern/bridge/drain/preflight"
 	"cistern/gossip/base/await"
@@ -28,7 +30,7 @@ type workstation struct {
 	t        *testing.T
 	site     string
 	buildErr error
-	upstream func(config.Config) (preflight.Report, error)
+	upstream func(context.Context, config.Config) (preflight.Report, error)
 }
 
 func newWorkstation(t *testing.T) *workstation {
@@ -38,7 +40,9 @@ func newWorkstation(t *testing.T) *workstation {
 	return &workstation{t: t, site: filepath.Join(home, "cistern-site"), upstream: workingUpstream}
 }
 
-func workingUpstream(config.Config) (preflight.Report, error) { return preflight.Report{}, nil }
+func workingUpstream(context.Context, config.Config) (preflight.Report, error) {
+	return preflight.Report{}, nil
+}
 
 func (w *workstation) try(args ...string) (string, error) {
 	var out strings.Builder
@@ -296,7 +300,7 @@ func TestUpstreamCheck(t *testing.T) {
 		drive := flash(t, "")
 		w.run("gateway-1", true, drive, kafka)
 		writeFiles(t, w.site, map[string]string{"cistern.toml": strings.Replace(readFiles(t, w.site)["cistern.toml"], kafka, address, 1)})
-		w.upstream = tryUpstream
+		w.upstream = check.Upstream
 		expect(t, w.run("gateway-1", true, drive), "Warning: Kafka at "+address+": "+want, "Fix: ", "The check above has failed")
 	}
 }

@@ -8,21 +8,15 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// imagerSettings are those that Raspberry Pi Imager has written to cloud-init's user-data.
-type imagerSettings struct {
-	Hostname string `yaml:"hostname"`
-}
-
-// readImagerSettings returns what it can read. The settings are optional, and only improve the defaults.
-func readImagerSettings(drive string) (s imagerSettings) {
+// imagerHostname returns the host name that the operator has chosen in Raspberry Pi Imager, or "". It only improves the
+// default, so an unreadable file is no error.
+func imagerHostname(drive string) string {
+	var settings struct {
+		Hostname string `yaml:"hostname"`
+	}
 	text, _ := os.ReadFile(filepath.Join(drive, "user-data"))
-	_ = yaml.Unmarshal(text, &s)
-	return s
-}
-
-// hostname returns the host name that the operator has chosen, or "".
-func (s *imagerSettings) hostname() string {
-	name := strings.ToLower(s.Hostname)
+	_ = yaml.Unmarshal(text, &settings)
+	name := strings.ToLower(settings.Hostname)
 	if name == "raspberrypi" || checkName(name) != nil {
 		return ""
 	}

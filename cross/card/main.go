@@ -15,6 +15,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+
+	"cistern/agent/check"
 )
 
 const usage = `Usage: go run ./cross/card DRIVE [KAFKA] [FLAGS]
@@ -39,7 +41,7 @@ type options struct {
 }
 
 func main() {
-	c := command{out: os.Stdout, build: buildPackages, tryUpstream: tryUpstream}
+	c := command{out: os.Stdout, build: buildPackages, tryUpstream: check.Upstream}
 	if err := c.run(os.Args[1:]); err != nil && !errors.Is(err, flag.ErrHelp) {
 		fmt.Fprintln(os.Stderr, "card:", err)
 		os.Exit(1)

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"crypto/tls"
 	"crypto/x509"
 	"os"
 	"path/filepath"
@@ -18,8 +17,7 @@ import (
 // checkCertificate checks that a device with the site's CA accepts the card as each of the hosts, whatever its clock says.
 func (w *workstation) checkCertificate(drive string, hosts ...string) *x509.Certificate {
 	w.t.Helper()
-	pair, err := tls.LoadX509KeyPair(filepath.Join(drive, "cistern/site/tls.pem"), filepath.Join(drive, "cistern/site/tls.key"))
-	await.NoError(w.t, err)
+	pair := certstest.Load(w.t, filepath.Join(drive, "cistern/site/tls.pem"), filepath.Join(drive, "cistern/site/tls.key"))
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM([]byte(readFiles(w.t, w.site)[caFile]))
 	for _, host := range hosts {

@@ -6,9 +6,7 @@ import (
 	"fmt"
 	"net/url"
 	"strings"
-	"time"
 
-	"cistern/agent/check"
 	"cistern/agent/config"
 	"cistern/bridge/drain/preflight"
 	"cistern/bridge/netutil/admission"
@@ -65,15 +63,6 @@ func checkHostNames(conf *config.Config) error {
 	return errors.Join(errs...)
 }
 
-// upstreamTimeout limits the check of the upstream, as in `cistern check`.
-const upstreamTimeout = time.Minute
-
-func tryUpstream(conf config.Config) (preflight.Report, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), upstreamTimeout)
-	defer cancel()
-	return check.Upstream(ctx, conf)
-}
-
 // checkUpstream prints what `cistern check` finds wrong with the upstream. Even a failure is only a warning: this
 // computer may be in another network than the gateway, and TLS and passwords are added after the first run.
 func (c *command) checkUpstream(conf config.Config) error {
@@ -85,7 +74,7 @@ func (c *command) checkUpstream(conf config.Config) error {
 		name = conf.Uplink.MQTT.URL
 	}
 	c.printf("Checking %s.\n", name)
-	report, err := c.tryUpstream(conf)
+	report, err := c.tryUpstream(context.Background(), conf)
 	if err != nil {
 		return err
 	}

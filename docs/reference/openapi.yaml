@@ -5216,7 +5216,7 @@ paths:
       description: |-
         Pauses or resumes the drain of partitions, including those that other gateways in the site drain.
 
-        Served on `socket`, `site-port`, `tcp-loopback`, `tcp-https`. On the TCP address, it needs a login if MQTT does, and this needs `topic readwrite #` below your `user` line in the ACL (acl_file), and no deny rule.
+        Served on `socket`, `site-port`, `tcp-loopback`, `tcp-https`. On the TCP address, it needs a login if MQTT does, and only a user with `topic readwrite #` under its own name in the ACL (acl_file), and no deny rule, may do this.
       operationId: PauseDrain
       requestBody:
         content:
@@ -6317,7 +6317,7 @@ paths:
       description: |-
         Returns a profile for `go tool pprof`. See https://pkg.go.dev/net/http/pprof for the profiles and all of their parameters.
 
-        Served on `socket`, `site-port`, `tcp-loopback`, `tcp-https`. On the TCP address, it needs a login if MQTT does, and this needs `topic readwrite #` below your `user` line in the ACL (acl_file), and no deny rule.
+        Served on `socket`, `site-port`, `tcp-loopback`, `tcp-https`. On the TCP address, it needs a login if MQTT does, and only a user with `topic readwrite #` under its own name in the ACL (acl_file), and no deny rule, may do this.
       operationId: GetProfile
       parameters:
         - description: Such as `heap`, `goroutine` or `profile`.

@@ -105,11 +105,7 @@ func TestDevicesFailOver(t *testing.T) {
 func (w *workstation) serveApacheKafka() string {
 	broker, address := startApacheKafka(w.t, func(string) string { return brokerAddress })
 	w.run("ip link set lo up")
-	var listener net.Listener
-	must(w.t, w.inNetwork(func() (err error) {
-		listener, err = net.Listen("tcp", brokerAddress)
-		return err
-	}))
+	listener := w.listen(brokerAddress)
 	relay := rig.NewUplinkOn(listener)
 	w.t.Cleanup(relay.Close)
 	relay.Restore(address)
@@ -153,7 +149,7 @@ func (d tlsDevice) publish(ctx context.Context, readings []dataset.Reading) erro
 		for len(readings) > 0 && d.send(ctx, client, lost, readings[0]) {
 			readings = readings[1:]
 		}
-		client.Disconnect(0)
+		client.Disconnect(uint(maxStep.Milliseconds())) // a device that leaves without a DISCONNECT is reported as offline
 		if ctx.Err() != nil {
 			return fmt.Errorf("%s has %d readings left: %w", d.id, len(readings), ctx.Err())
 		}

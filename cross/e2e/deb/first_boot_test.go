@@ -107,13 +107,12 @@ func TestFirstBootWithImagerNetwork(t *testing.T) {
 }
 
 // A power cut during an apt run has left packages half configured: one that Cistern depends on, and one whose script
-// restarts a service that waits for the setup. An earlier card has also shortened the watchdog.
+// restarts a service that waits for the setup.
 func TestSetupAfterInterruptedApt(t *testing.T) {
 	c := newFirstCard(t)
 	tool(t, "sed", "-Ei", `/^Package: (systemd|avahi-daemon)$/ { n; /^Protected/n; s/Status: .*/Status: install ok half-configured/ }`, c.root+"/var/lib/dpkg/status")
-	putFiles(t, c.root, map[string]string{"etc/systemd/system.conf.d/cistern.conf": "[Manager]\nRuntimeWatchdogSec=15\n"})
 	checkContains(t, "dpkg's status", tool(t, "dpkg-query", "--admindir", c.root+"/var/lib/dpkg", "-s", "systemd"), []string{"half-configured"})
 	c.boot(true)
 	c.checkFirstBoot()
-	c.checkOutput(awaitReady+"; systemctl show -p RuntimeWatchdogUSec", "=1min\n")
+	c.run(awaitReady)
 }

@@ -113,6 +113,15 @@ func (w *workstation) inNetwork(f func() error) error {
 	return errors.Join(f(), unix.Setns(int(own.Fd()), unix.CLONE_NEWNET))
 }
 
+// listen opens a TCP port in the workstation's network.
+func (w *workstation) listen(address string) (l net.Listener) {
+	must(w.t, w.inNetwork(func() (err error) {
+		l, err = net.Listen("tcp", address)
+		return err
+	}))
+	return l
+}
+
 // startKafka runs a fake broker with TLS and authentication on the workstation, along with a reader.
 // cross/e2e/kafka tests authentication against a real broker.
 func (s *firstSite) startKafka(dir string) {

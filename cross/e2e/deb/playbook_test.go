@@ -138,11 +138,7 @@ func startManagedSite(t *testing.T, gateways int) *managedSite {
 	s.putPackage(newer, debFile(t, newer, "amd64"))
 	s.run("ssh-keygen -q -t ed25519 -N '' -f ssh-key; mkdir plant-7; cistern site init --key-file plant-7/site.key; cistern site init --key-file plant-7/other.key")
 
-	var listener net.Listener
-	must(t, s.inNetwork(func() (err error) {
-		listener, err = net.Listen("tcp", brokerAddress)
-		return err
-	}))
+	listener := s.listen(brokerAddress)
 	s.upstream = &upstream{Upstream: rig.NewUpstream(programs.Upstream, t.TempDir(), brokerAddress), uplink: rig.NewUplinkOn(listener)}
 	t.Cleanup(s.upstream.uplink.Close)
 	must(t, s.upstream.Start())

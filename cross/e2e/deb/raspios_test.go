@@ -4,7 +4,6 @@ package deb
 
 import (
 	"fmt"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -230,11 +229,7 @@ dpkg-query --admindir=$db -W -f 'Package: avahi-daemon\nVersion: ${Version}+upda
 dpkg-deb -Zgzip -b avahi avahi.deb
 { cat avahi/DEBIAN/control; echo "Filename: avahi.deb"; echo "Size: $(wc -c <avahi.deb)"; echo "SHA256: $(sha256sum <avahi.deb | cut -c-64)"; } >Packages`,
 		"sh", dir, root)
-	var listener net.Listener
-	must(w.t, w.inNetwork(func() (err error) {
-		listener, err = net.Listen("tcp", repositoryAddress)
-		return err
-	}))
+	listener := w.listen(repositoryAddress)
 	server := &httptest.Server{Listener: listener, Config: &http.Server{Handler: http.FileServer(http.Dir(dir))}}
 	server.Start()
 	w.t.Cleanup(server.Close)
