@@ -260,6 +260,9 @@ func (d *Draft) addFiles(path string, v any, from *fileSource) error {
 
 // addFile adds the file at path and returns the value that refers to it in the document.
 func (d *Draft) addFile(path string, from *fileSource) (string, error) {
+	if strings.HasPrefix(path, config.LocalFilePrefix) {
+		return path, nil
+	}
 	if from.read != nil {
 		f, err := from.read(path)
 		return d.nameFile(portableName(path), f), err
@@ -272,8 +275,6 @@ func (d *Draft) addFile(path string, from *fileSource) (string, error) {
 		return d.nameFile(name, known), nil
 	case inSiteConfig:
 		return "", fmt.Errorf("the site config has no file %q; write the path of a file on this host", name)
-	case strings.HasPrefix(path, config.LocalFilePrefix):
-		return path, nil
 	case local && from.editing:
 		return config.LocalFilePrefix + path, nil
 	case !filepath.IsAbs(path) && from.dir == "":

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -267,14 +268,15 @@ func NewSnapshot(l config.Layers, data string) (*configdata.Snapshot, error) {
 }
 
 // Restore applies the differences between current, the snapshot of the gateway with the layers l, and want.
-// As with Edit, only options that differ go into the site config. It returns [configdata.Errors], which refer
+// As with Edit, only options that differ go into the site config. A server certificate stays if the local config has
+// one of the same name, since that of want may be another gateway's, or from a CA that has been replaced. It returns [configdata.Errors], which refer
 // to want.Text as file.
 func (d *Draft) Restore(l config.Layers, current, want *configdata.Snapshot, file string) error {
-	before, err := snapshotValues(current, config.SiteConfigName)
+	before, err := snapshotValues(current, config.SiteConfigName, localFiles(l))
 	if err != nil {
 		return err
 	}
-	after, err := snapshotValues(want, file)
+	after, err := snapshotValues(want, file, localFiles(l))
 	if err != nil {
 		return err
 	}
@@ -287,13 +289,20 @@ func (d *Draft) Restore(l config.Layers, current, want *configdata.Snapshot, fil
 	}})
 }
 
+// serverCertificate matches the options for the certificates and keys of a gateway's listeners.
+var serverCertificate = regexp.MustCompile(`^(mqtt\.listener\[\d+\]|status|kafka)\.(cert|chain|key)_file$`)
+
 // snapshotValues parses the text of s. It prefixes each path with its file's checksum, so that equal values
-// imply equal files.
-func snapshotValues(s *configdata.Snapshot, file string) (map[string]any, error) {
+// imply equal files. A server certificate refers to the file in local with its name, if there is one.
+func snapshotValues(s *configdata.Snapshot, file string, local []string) (map[string]any, error) {
 	values, err := config.ParseValues(file, []byte(s.Text))
 	for _, k := range fileOptions("", values) {
 		name := filepath.Base(k.path)
 		k.table[k.key] = configdata.Checksum(s.Files[name]) + "/" + name
+		own := slices.IndexFunc(local, func(path string) bool { return portableName(path) == name })
+		if own >= 0 && serverCertificate.MatchString(k.option) {
+			k.table[k.key] = config.LocalFilePrefix + local[own]
+		}
 	}
 	return values, err
 }

@@ -187,6 +187,30 @@ func TestRestore(t *testing.T) {
 	}
 }
 
+// Each SD card has its own certificate under the same name. It stays, even if the listeners change.
+func TestRestoreKeepsOwnCertificate(t *testing.T) {
+	other := newGateway(t, localConfig)
+	await.NoError(t, os.WriteFile(filepath.Join(filepath.Dir(other.sources.File), "gw.pem"), []byte("other"), 0o600))
+	want, err := NewSnapshot(other.layers(), other.sources.Data)
+	await.NoError(t, err)
+	for _, port := range []string{"8883", "8884"} {
+		g := newGateway(t, strings.Replace(localConfig, "8883", port, 1))
+		current, err := NewSnapshot(g.layers(), g.sources.Data)
+		await.NoError(t, err)
+		await.NoError(t, g.change(func(d *Draft, l config.Layers) error { return d.Restore(l, current, want, "backup") }))
+		c := g.effective()
+		got := []string{c.MQTT.Listeners[0].Address}
+		for _, path := range []string{c.MQTT.Listeners[0].CertFile, c.MQTT.Listeners[0].KeyFile, c.Uplink.Kafka.SASL.PasswordFile} {
+			content, err := os.ReadFile(path)
+			await.NoError(t, err)
+			got = append(got, string(content))
+		}
+		if want := []string{":8883", "key", "key", "other"}; !reflect.DeepEqual(got, want) {
+			t.Errorf("from port %s: got the address, certificate, key and password %q, want %q", port, got, want)
+		}
+	}
+}
+
 // Commands compute the configuration that a gateway would start with, ignoring rollouts that are in progress
 // or have failed.
 func TestEffectiveIsCommitted(t *testing.T) {
