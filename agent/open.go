@@ -189,7 +189,7 @@ func (a *Agent) openRollouts() error {
 		Config:  &a.config,
 		Store:   a.store,
 		Site:    a.site,
-		Preview: &check.Preview{Records: a.tailSource(), Upstream: a.upstream, Site: a.site, Sessions: a.sessions},
+		Preview: &check.Preview{Running: &a.config, Records: a.tailSource(), Upstream: a.upstream, Site: a.site, Sessions: a.sessions},
 		Time:    a.time,
 		Audit:   a.audit,
 		Logger:  a.log,

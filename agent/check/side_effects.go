@@ -36,6 +36,7 @@ func SideEffects(c config.Config) ([]string, error) {
 
 // Preview implements rollout.Preview. It checks a config against the parts of a running gateway.
 type Preview struct {
+	Running  *config.Config
 	Records  *tail.Source
 	Upstream *uplink.Upstream
 	Site     *site.Site
@@ -52,9 +53,14 @@ func (p *Preview) CheckNewTopics(ctx context.Context, next *config.Config) error
 	return p.Upstream.CheckNewTopics(ctx, next)
 }
 
-// SideEffects is like the function [SideEffects].
+// SideEffects is like the function [SideEffects]. It also warns of a new virtual IP that would not work, since
+// no device uses that yet, and so the health check would pass.
 func (p *Preview) SideEffects(next *config.Config) []string {
-	return sideEffects(p.Records.Store, p.Site.Streams(), p.Sessions, next)
+	effects := sideEffects(p.Records.Store, p.Site.Streams(), p.Sessions, next)
+	if next.Site.VIP() != p.Running.Site.VIP() {
+		effects = append(effects, site.VIPWarnings(next)...)
+	}
+	return effects
 }
 
 // sideEffects implements SideEffects for the config next. existing are the streams that the site has now.

@@ -136,6 +136,8 @@ func (c *checker) connectFix(err error) string {
 		return fix
 	case errors.Is(err, kafka.ErrAuth):
 		return "correct [uplink.kafka.sasl]"
+	case errors.Is(err, kafka.ErrProtocol):
+		return "this server does not seem to be Kafka: check that the port is that of a broker, and not of a web console"
 	case errors.Is(err, kafka.ErrTooOld):
 		return "check that this is the port of a broker, and not of a KRaft controller; if it is a broker, upgrade Kafka"
 	}

@@ -61,7 +61,11 @@ func TestDevicesFailOver(t *testing.T) {
 		pi.run(until("cistern partitions | grep '^mqtt/0 .* 3 of 3'"))
 	}
 
-	t.Log(d.run("cd " + clone + "; " + strings.Replace(printed(t, out, "go run ./agent/cistern config set"), "ADDRESS", virtualIP, 1)))
+	setVIP := "cd " + clone + "; " + printed(t, out, "go run ./agent/cistern config set")
+	d.run(strings.Replace(setVIP, "ADDRESS", "10.8.0.10", 1), "Warning: this gateway can't hold the virtual IP") // a typo
+	if log := d.run(strings.Replace(setVIP, "ADDRESS", virtualIP, 1)); strings.Contains(log, "Warning") {
+		t.Errorf("got a warning:\n%s", log)
+	}
 	owner := strings.TrimSpace(pis["pi-1"].run(until("cistern status --wide | grep -Po '^virtual IP.*held by \\K\\S+'")))
 	publishOne := strings.Replace(printed(t, out, "mosquitto_pub"), "pi-3.local", vipName, 1)
 	laptop.run(until("getent hosts "+vipName) + "; " + publishOne)
