@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"cistern/agent/check"
 	"cistern/agent/config"
@@ -21,6 +22,7 @@ import (
 	"cistern/bridge/drain/preflight"
 	"cistern/firmware/card"
 	"cistern/gossip/base/human"
+	"cistern/gossip/base/sys"
 )
 
 // command prepares one card. Tests replace its two slow steps.
@@ -44,6 +46,7 @@ func (c *command) run(args []string) (err error) {
 	if c.options, err = parseOptions(args, c.out); err != nil {
 		return err
 	}
+	defer c.awaitTurn()()
 	if c.drive, err = card.Open(c.options.drive); err != nil {
 		return fmt.Errorf("%s: %w", c.options.drive, err)
 	}
@@ -86,6 +89,20 @@ func (c *command) run(args []string) (err error) {
 	return nil
 }
 
+// awaitTurn waits for other runs in this clone, which would choose the same name, or create the same site. It locks the
+// current directory, since the site's may not exist yet. Windows and some file systems have no such locks.
+func (c *command) awaitTurn() (unlock func()) {
+	clone, err := os.Open(".")
+	if err != nil {
+		return func() {}
+	}
+	if errors.Is(sys.TryLock(clone), syscall.EWOULDBLOCK) {
+		c.printf("Waiting for another run of this command.\n")
+		_ = sys.Lock(clone)
+	}
+	return func() { clone.Close() }
+}
+
 func (c *command) printf(format string, args ...any) { fmt.Fprintf(c.out, format, args...) }
 
 // openSite opens the site's directory, or creates it. It rejects a card of another site, since the cause is
@@ -125,9 +142,10 @@ func (c *command) wasPrepared() bool { return c.drive.Identity != card.Identity{
 
 func (c *command) createSite() error {
 	dir := c.options.site
-	if c.brokers == nil && !c.first { // a later card with a mistyped --site must not start a second site
-		return fmt.Errorf("%s has no site yet: add Kafka's address, such as kafka.example.com:9092, or --first to start without Kafka. "+
-			"If this card is for an existing site, pass that site's directory with --site", dir)
+	isWithoutKafka := c.first && c.name == "" // with --name, it is the command for a site's only card
+	if c.brokers == nil && !isWithoutKafka {  // a mistyped --site must not start a second site
+		return fmt.Errorf("%s has no site yet: add Kafka's address, such as kafka.example.com:9092, or pass your site's directory with --site. "+
+			"To start a site without Kafka, pass --first and no --name", dir)
 	}
 	if c.name != "" && !c.first { // it may be a replacement, made on another computer
 		return fmt.Errorf("%s has no site yet. If this card is for an existing site, pass that site's directory with --site; "+
@@ -136,7 +154,7 @@ func (c *command) createSite() error {
 	if err := createSiteDir(dir, c.brokers); err != nil {
 		return err
 	}
-	c.printf("Created a new site in %s.\n", dir)
+	c.printf("Created a new site in %s. No other site with the same Kafka may have its name, %s.\n", dir, siteName(dir))
 	return nil
 }
 
@@ -239,6 +257,7 @@ func (c *command) writeCard(packages map[string]string) (err error) {
 		Gateway:     c.name,
 		FirstOfSite: before.FirstOfSite,
 		FirstOfName: isNewName || (before.FirstOfName && before.Gateway == c.name),
+		HasRun:      c.drive.IsInstalled,
 		Token:       cmp.Or(before.Token, rand.Text()),
 	}
 	if err := c.drive.Begin(identity); err != nil {

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"maps"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -20,6 +22,7 @@ import (
 	"cistern/agent/check"
 	"cistern/agent/config"
 	"cistern/bridge/drain/preflight"
+	"cistern/firmware/card"
 	"cistern/gossip/base/await"
 )
 
@@ -144,7 +147,46 @@ func TestOnlyTheFirstCardStartsTheSite(t *testing.T) {
 func TestReplacementNeedsTheSiteDirectory(t *testing.T) {
 	w := newWorkstation(t)
 	w.reject("pass that site's directory", flash(t, ""), kafka, "--name=pi-1")
+	w.reject("pass your site's directory", flash(t, ""), "--name=pi-1", "--first")
+	w.reject("needs letters", flash(t, ""), kafka, "--site=~/工厂")
 	w.run("pi-1", true, flash(t, ""), kafka, "--name=pi-1", "--first")
+}
+
+// Someone with several card readers starts the command for all cards at once.
+func TestRunsAtTheSameTime(t *testing.T) {
+	w := newWorkstation(t)
+	drives := []string{flash(t, ""), flash(t, ""), flash(t, "")}
+	var runs sync.WaitGroup
+	for _, drive := range drives {
+		runs.Go(func() {
+			if _, err := w.try(drive, kafka); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	runs.Wait()
+	var got []string
+	for _, drive := range drives {
+		d, err := card.Open(drive)
+		await.NoError(t, err)
+		got = append(got, fmt.Sprint(d.Identity.Gateway, " ", d.Identity.FirstOfSite))
+	}
+	slices.Sort(got)
+	if diff := cmp.Diff([]string{"gateway-1 true", "gateway-2 false", "gateway-3 false"}, got); diff != "" {
+		t.Errorf("the names, and which card starts the site:\n%s", diff)
+	}
+}
+
+// Not every system removes the word "resize" from cmdline.txt, and each run puts the setup script back.
+func TestCardStaysInstalled(t *testing.T) {
+	w := newWorkstation(t)
+	drive := flash(t, "")
+	w.run("gateway-1", true, drive, kafka)
+	await.NoError(t, os.RemoveAll(filepath.Join(drive, "cistern")))
+	for range 2 {
+		expect(t, w.run("gateway-1", false, drive), "keeps its records")
+		w.reject("can't be renamed", drive, "--name=other")
+	}
 }
 
 // The site's directory was copied while the first card was being built, and is restored for a later card.
@@ -292,7 +334,7 @@ func TestUpstreamCheck(t *testing.T) {
 	defer docker.Close()
 
 	for address, want := range map[string]string{
-		web.Listener.Addr().String():    "(connection|authentication): ",
+		web.Listener.Addr().String():    "connection: .*\n.*does not seem to be Kafka",
 		closed.Listener.Addr().String(): "connection: .*refused",
 		docker.ListenAddrs()[0]:         "advertised address: .* would be the gateway itself",
 	} {

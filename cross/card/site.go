@@ -80,6 +80,7 @@ topic = "` + config.SiteTopic + `"
 const aclTemplate = `# Who may use which topics; see docs/guides/secure.md. Comments need a line of their own.
 
 # Every user may publish to all topics, and read those that start with its name, such as device/config.
+# Rules for a user add to these. To limit what devices may publish, delete the next line, and give each user its topics.
 pattern write #
 pattern read %u/#
 
@@ -131,6 +132,9 @@ func createSiteDir(dir string, brokers []string) error {
 	s := &siteDir{dir: dir}
 	if existing, _ := os.ReadDir(dir); len(existing) > 0 && !s.isUnused() {
 		return fmt.Errorf("%s is not empty, and has no %s: pass another directory with --site", dir, config.MainFile)
+	}
+	if siteName(dir) == "" {
+		return fmt.Errorf("the site and its Kafka topic are named after %s, so that name needs letters from a to z, or digits", dir)
 	}
 	operatorKey, _ := operator.DefaultPath()
 	owner, err := operator.LoadOrCreate(operatorKey)
@@ -328,12 +332,9 @@ func checkOption(key string, value any) error {
 // siteNameWord matches the parts of a directory's name that are valid in topics.
 var siteNameWord = regexp.MustCompile(`[a-z0-9_]+`)
 
-// siteName derives the name of a site from the path of its directory.
+// siteName derives the name of a site from the path of its directory. It may be "".
 func siteName(dir string) string {
 	const maxBytes = 40 // within the limit of the config
 	name := strings.Join(siteNameWord.FindAllString(strings.ToLower(filepath.Base(dir)), -1), "-")
-	if name == "" {
-		return "default"
-	}
 	return name[:min(len(name), maxBytes)]
 }

@@ -87,6 +87,7 @@ func (c *command) printRole(conf *config.Config) {
 		c.printf("It works by itself. For failover, make two more cards with this command.\n")
 	case c.drive.IsInstalled:
 		c.printf("It gets this config and version at its next boot, and keeps its records.\n")
+		c.printf("Whatever you have set with `cistern config` still overrides these files.\n")
 	case len(others) == 0:
 		c.printf("It will NOT work yet: it waits for a site, and knows no other gateway. If it replaces the only\ngateway, repeat this command with --first.\n")
 	default:
@@ -103,6 +104,9 @@ func (c *command) printRestart(conf *config.Config) {
 	names := "none"
 	if file, err := users.Open(conf.MQTT.PasswordFile); err == nil && len(file.Names()) > 0 {
 		names = human.Names(file.Names())
+	}
+	if c.drive.IsInstalled {
+		c.printf("If the gateway still has its data, --first changes nothing. Otherwise:\n")
 	}
 	c.printf("It starts the site again, with the config, the ACL and the users (%s) in %s.\n", names, c.site.dir)
 	c.printf("Warning: changes made with `cistern user` and `cistern config` are lost, so these users' old passwords\n")

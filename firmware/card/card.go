@@ -65,8 +65,9 @@ type Identity struct {
 	Site    string `json:"site"` // the fingerprint of the site key
 	Gateway string `json:"gateway"`
 
-	FirstOfSite bool `json:"first_of_site"` // it was the site's first card, and its setup has not succeeded yet
-	FirstOfName bool `json:"first_of_name"` // it was the gateway's first card, and has not booted yet
+	FirstOfSite bool `json:"first_of_site"`     // it was the site's first card, and its setup has not succeeded yet
+	FirstOfName bool `json:"first_of_name"`     // it was the gateway's first card, and has not booted yet
+	HasRun      bool `json:"has_run,omitempty"` // it was already installed when it was prepared again
 
 	// Token marks a card between [Drive.Begin] and the end of [Drive.Write]. It is random.
 	Token string `json:"token,omitempty"`
@@ -126,7 +127,8 @@ func Open(dir string) (*Drive, error) {
 	if hasSetupRun {
 		d.Identity.Token = ""
 	}
-	d.IsInstalled = d.Identity != Identity{} && (hasBooted || hasSetupRun)
+	mayHaveRun := hasBooted || hasSetupRun || d.Identity.HasRun
+	d.IsInstalled = d.Identity != Identity{} && mayHaveRun
 	d.Identity.FirstOfSite = d.Identity.FirstOfSite && !hasSetupRun && (isInterrupted || d.has(firstFile))
 	d.Identity.FirstOfName = d.Identity.FirstOfName && !d.IsInstalled
 	d.Architectures = d.architectures()
