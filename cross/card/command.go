@@ -46,7 +46,8 @@ func (c *command) run(args []string) (err error) {
 	if c.options, err = parseOptions(args, c.out); err != nil {
 		return err
 	}
-	defer c.awaitTurn()()
+	unlock := c.awaitTurn()
+	defer unlock()
 	if c.drive, err = card.Open(c.options.drive); err != nil {
 		return fmt.Errorf("%s: %w", c.options.drive, err)
 	}
@@ -165,7 +166,7 @@ func (c *command) chooseName() error {
 	own := c.drive.Identity.Gateway
 	wanted := imagerHostname(c.options.drive)
 	switch {
-	case c.drive.IsInstalled && cmp.Or(c.name, own) != own:
+	case c.drive.Identity.HasRun && cmp.Or(c.name, own) != own:
 		return fmt.Errorf("this card is the gateway %s, and can't be renamed: omit --name, or flash the card again, which erases its records", own)
 	case c.name != "":
 	case c.wasPrepared():
@@ -257,7 +258,7 @@ func (c *command) writeCard(packages map[string]string) (err error) {
 		Gateway:     c.name,
 		FirstOfSite: before.FirstOfSite,
 		FirstOfName: isNewName || (before.FirstOfName && before.Gateway == c.name),
-		HasRun:      c.drive.IsInstalled,
+		HasRun:      before.HasRun,
 		Token:       cmp.Or(before.Token, rand.Text()),
 	}
 	if err := c.drive.Begin(identity); err != nil {

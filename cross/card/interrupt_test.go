@@ -47,6 +47,14 @@ func TestInterruptedRun(t *testing.T) {
 			interrupt()
 			expect(w.t, w.run("pi", false, drive, kafka), "keeps its records")
 		},
+		"the first card is booted in between": func(w *workstation, drive string, interrupt func()) {
+			interrupt()
+			_, isComplete := readFiles(w.t, drive)["cistern/setup"]
+			if !isComplete {
+				writeFiles(w.t, drive, map[string]string{"cmdline.txt": "rootwait\n"})
+			}
+			w.run("pi", true, drive, kafka)
+		},
 		"another card comes in between": func(w *workstation, drive string, interrupt func()) {
 			interrupt()
 			var firsts int

@@ -85,7 +85,7 @@ func (c *command) printRole(conf *config.Config) {
 		}
 	case c.startsSite:
 		c.printf("It works by itself. For failover, make two more cards with this command.\n")
-	case c.drive.IsInstalled:
+	case c.drive.Identity.HasRun:
 		c.printf("It gets this config and version at its next boot, and keeps its records.\n")
 		c.printf("Whatever you have set with `cistern config` still overrides these files.\n")
 	case len(others) == 0:
@@ -105,7 +105,7 @@ func (c *command) printRestart(conf *config.Config) {
 	if file, err := users.Open(conf.MQTT.PasswordFile); err == nil && len(file.Names()) > 0 {
 		names = human.Names(file.Names())
 	}
-	if c.drive.IsInstalled {
+	if c.drive.Identity.HasRun {
 		c.printf("If the gateway still has its data, --first changes nothing. Otherwise:\n")
 	}
 	c.printf("It starts the site again, with the config, the ACL and the users (%s) in %s.\n", names, c.site.dir)

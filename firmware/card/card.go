@@ -67,7 +67,7 @@ type Identity struct {
 
 	FirstOfSite bool `json:"first_of_site"`     // it was the site's first card, and its setup has not succeeded yet
 	FirstOfName bool `json:"first_of_name"`     // it was the gateway's first card, and has not booted yet
-	HasRun      bool `json:"has_run,omitempty"` // it was already installed when it was prepared again
+	HasRun      bool `json:"has_run,omitempty"` // it may have run as that gateway
 
 	// Token marks a card between [Drive.Begin] and the end of [Drive.Write]. It is random.
 	Token string `json:"token,omitempty"`
@@ -77,8 +77,7 @@ type Identity struct {
 type Drive struct {
 	Architectures []string // the Debian architectures that its system may have
 
-	Identity    Identity // from an earlier Write; zero after flashing
-	IsInstalled bool     // it may have run as that gateway
+	Identity Identity // from an earlier Write; zero after flashing
 
 	// MayIgnoreTrigger reports whether the SD card appears to have booted before it had the trigger. cloud-init
 	// may then have cached the missing file.
@@ -121,16 +120,12 @@ func Open(dir string) (*Drive, error) {
 	hasBooted := !slices.Contains(strings.Fields(string(kernelLine)), "resize")
 	d.MayIgnoreTrigger = hasBooted && len(existing) == 0
 	d.LacksImagerSettings = !hasBooted && !d.hasSettings()
-	// The setup script deletes its files, but they are also missing if Write was interrupted.
-	isInterrupted := d.Identity.Token != ""
-	hasSetupRun := !d.has(setupFile) && (hasBooted || !isInterrupted)
-	if hasSetupRun {
-		d.Identity.Token = ""
+	// The setup script deletes its files. After an interrupted Write they are missing too, and a boot installs nothing.
+	if isInterrupted := d.Identity.Token != ""; !isInterrupted && d.Identity != (Identity{}) {
+		d.Identity.HasRun = d.Identity.HasRun || hasBooted || !d.has(setupFile)
+		d.Identity.FirstOfSite = d.Identity.FirstOfSite && d.has(firstFile)
 	}
-	mayHaveRun := hasBooted || hasSetupRun || d.Identity.HasRun
-	d.IsInstalled = d.Identity != Identity{} && mayHaveRun
-	d.Identity.FirstOfSite = d.Identity.FirstOfSite && !hasSetupRun && (isInterrupted || d.has(firstFile))
-	d.Identity.FirstOfName = d.Identity.FirstOfName && !d.IsInstalled
+	d.Identity.FirstOfName = d.Identity.FirstOfName && !d.Identity.HasRun
 	d.Architectures = d.architectures()
 	return d, nil
 }
