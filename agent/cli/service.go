@@ -43,6 +43,9 @@ func (f *gatewayFlags) explainService(err error) error {
 		}
 		return withHint(err, "run the same command with sudo: `sudo cistern "+strings.Join(os.Args[1:], " ")+"`\nhint: "+remoteHint)
 	}
+	if reason == nil && s.State(service.Unit).Active == "activating" { // a diagnosis would hold the ports that it is about to open
+		return withHint(err, "the service is starting; try again in a few seconds")
+	}
 	if obstacle := s.Diagnose(); obstacle != nil {
 		return &exitError{wrapLines(fmt.Errorf("the service does not run, and %w", asObstacles(obstacle))), "", exitNotRunning}
 	}

@@ -3,10 +3,12 @@ package listen
 import (
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"cistern/agent/config"
 	"cistern/agent/host/process"
@@ -35,8 +37,9 @@ var ErrMosquittoEnabled = errors.New("it belongs to Mosquitto on this host, whic
 type takenError struct {
 	error
 	hostPort    string
-	yielded     bool // see YieldsPort
-	isMosquitto bool // a running Mosquitto has the port
+	addr        net.Addr // of the failed listen call; nil if the port was not tried
+	yielded     bool     // see YieldsPort
+	isMosquitto bool     // a running Mosquitto has the port
 }
 
 func (e *takenError) Unwrap() []error { return []error{e.error, ErrPortTaken} }
@@ -112,11 +115,25 @@ func Guard(c *config.Config, run func() error) error {
 	} else {
 		err = run()
 	}
-	if taken, ok := errors.AsType[*takenError](err); ok {
+	if taken, ok := errors.AsType[*takenError](err); ok && !taken.endsSoon() {
 		taken.yielded = true
 		return errors.Join(err, atomicfile.WriteBytes(path, []byte(boot+" "+taken.hostPort)))
 	}
 	return err
+}
+
+// endsSoon reports whether the port becomes free within two seconds. `cistern status` and `cistern check` hold the
+// gateway's ports for a moment to try them, and a gateway that yielded to those would stay off.
+func (e *takenError) endsSoon() bool {
+	if e.addr == nil {
+		return false
+	}
+	for start := time.Now(); time.Since(start) < 2*time.Second; time.Sleep(100 * time.Millisecond) {
+		if !new(portOwner).find(e.addr) {
+			return true
+		}
+	}
+	return false
 }
 
 // isInUse reports whether the gateway has run before, and is configured with a site, a destination or non-default

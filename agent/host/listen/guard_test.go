@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"cistern/agent/config"
+	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/mosquittotest"
 )
 
@@ -44,6 +45,18 @@ func TestServiceYieldsPorts(t *testing.T) {
 	start("at the boot after that", "3", false, true)
 	start("by an operator", "3", true, false)
 	start("at a boot after a good start", "4", true, false)
+
+	brief := mosquittotest.Start(t, "") // like `cistern status`, which tries the ports of a gateway that does not respond yet
+	meeting := c
+	meeting.MQTT.Listeners = []mqtt.Listener{{Address: brief.Address}}
+	err := Guard(&meeting, func() error {
+		defer brief.Stop(syscall.SIGKILL)
+		return errors.Join(Try(&meeting, false)...)
+	})
+	if !errors.Is(err, ErrPortTaken) || YieldsPort(err) {
+		t.Errorf("beside a process that has the port for a moment: got %v, want an error after which the service restarts", err)
+	}
+	start("at the boot after that", "5", true, false)
 
 	put("etc/systemd/system/multi-user.target.wants/mosquitto.service", "")
 	put("etc/mosquitto/mosquitto.conf", "listener 1\n")
