@@ -104,14 +104,13 @@ func (a *Agent) openJournal() (err error) {
 // openSite opens the metadata, the replicas and the forwarder.
 func (a *Agent) openSite() (err error) {
 	a.site, err = site.Open(site.Config{
-		Dir:            *datadir.ForSite(&a.config, a.store, a.log),
-		Version:        a.version,
-		Started:        a.started,
-		ProposeTimeout: proposeTimeout,
-		SiteConfig:     a.siteConfigDir,
-		DiskQuota:      a.diskQuota,
-		Health:         a.warnings,
-		Audit:          a.audit,
+		Dir:        *datadir.ForSite(&a.config, a.store, a.log),
+		Version:    a.version,
+		Started:    a.started,
+		SiteConfig: a.siteConfigDir,
+		DiskQuota:  a.diskQuota,
+		Health:     a.warnings,
+		Audit:      a.audit,
 	})
 	if err != nil {
 		return err

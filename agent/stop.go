@@ -24,8 +24,7 @@ type stopLimits struct {
 
 // These are variables so that tests can use longer timeouts.
 var (
-	proposeTimeout = 5 * time.Second // for one change to the site's metadata
-	normalStop     = stopLimits{part: 10 * time.Second, commit: 20 * time.Second, site: proposeTimeout, store: 15 * time.Second}
+	normalStop = stopLimits{part: 10 * time.Second, commit: 20 * time.Second, site: 5 * time.Second, store: 15 * time.Second}
 	// powerFailStop applies after a power failure. A UPS HAT lasts a few seconds, a capacitor about one.
 	powerFailStop = stopLimits{part: 200 * time.Millisecond, commit: 1500 * time.Millisecond, site: 150 * time.Millisecond, store: 3 * time.Second}
 )

@@ -9,7 +9,7 @@ import (
 
 // Tests of whole agents run in real time, so their timeouts must be long enough for a busy host.
 var (
-	limits = []*time.Duration{&proposeTimeout, &normalStop.part, &normalStop.commit, &normalStop.site, &normalStop.store,
+	limits = []*time.Duration{&normalStop.part, &normalStop.commit, &normalStop.site, &normalStop.store,
 		&powerFailStop.part, &powerFailStop.commit, &powerFailStop.site, &powerFailStop.store}
 	releasedLimits = map[*time.Duration]time.Duration{}
 )

@@ -137,8 +137,6 @@ func (c *Core) OpenLog(p metadata.PartitionID) (fanout.Log, error) {
 
 // propose proposes a change to the metadata, and waits until it is applied.
 func (c *Core) propose(ctx context.Context, change metadata.Change) (metadata.Result, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.cfg.ProposeTimeout)
-	defer cancel()
 	change.At = time.Now().UnixMilli()
 	r, err := c.Quorum.Propose(ctx, change)
 	if err != nil {

@@ -59,7 +59,7 @@ func TestStaleImageIsNotRemoval(t *testing.T) {
 	if err := errors.Join(err, key.Save(c.KeyFile)); err != nil {
 		t.Fatal(err)
 	}
-	s, err := openReplicated(newCore(Config{Dir: f, ProposeTimeout: await.Limit, SiteConfig: fakeGateway{}, DiskQuota: fakeGateway{}, Health: new(warn.Health)}))
+	s, err := openReplicated(newCore(Config{Dir: f, SiteConfig: fakeGateway{}, DiskQuota: fakeGateway{}, Health: new(warn.Health)}))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,9 +17,8 @@ import (
 // Config configures a Site.
 type Config struct {
 	Dir
-	Version        string
-	Started        time.Time     // when the process started
-	ProposeTimeout time.Duration // for one metadata change
+	Version string
+	Started time.Time // when the process started
 
 	SiteConfig StoredConfig
 	DiskQuota  DiskQuota

@@ -195,11 +195,10 @@ func openWritePath(ctx context.Context, s *simulation, fail context.CancelCauseF
 		return nil, err
 	}
 	member, err := site.Open(site.Config{
-		Dir:            *datadir.ForSite(&c, w.store, log),
-		ProposeTimeout: hangTimeout,
-		SiteConfig:     new(siteconfig.Dir),
-		DiskQuota:      noQuota{},
-		Health:         new(warn.Health),
+		Dir:        *datadir.ForSite(&c, w.store, log),
+		SiteConfig: new(siteconfig.Dir),
+		DiskQuota:  noQuota{},
+		Health:     new(warn.Health),
 	})
 	if err != nil {
 		return nil, err

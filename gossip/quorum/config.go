@@ -30,12 +30,17 @@ const (
 	snapshotThreshold = 512 // entries between snapshots
 	logCacheSize      = 256 // entries cached in memory for followers that are nearly up to date
 
-	maxForwardTimeout = 30 * time.Second      // how long the leader works on a forwarded change
-	responseTimeout   = 40 * time.Second      // must exceed maxForwardTimeout; the client closes the connection when it expires
-	requestTimeout    = 2 * time.Second       // for an invitation or a status request
-	dialTimeout       = 3 * time.Second       // two round trips
-	clientIdleTimeout = 30 * time.Second      // idle time after which the client redials
-	serverIdleTimeout = 2 * clientIdleTimeout // longer than the client's, so that no request is sent on a connection that is being closed
+	// diskTimeout limits whatever waits for the disks of other gateways: a vote, an append or a change. Each takes two
+	// writes, and may have to wait for a third. A shorter limit would abandon the work on slow disks, and repeat it
+	// forever. It is only a last resort: a dead connection fails after transport.DeadPeerTimeout.
+	diskTimeout = 3 * stuckFlush
+
+	leaderTimeout     = 5 * time.Second              // how long Propose looks for a leader
+	responseTimeout   = diskTimeout + 10*time.Second // the client closes the connection when it expires
+	requestTimeout    = 2 * time.Second              // for an invitation or a status request
+	dialTimeout       = 3 * time.Second              // two round trips
+	clientIdleTimeout = 30 * time.Second             // idle time after which the client redials
+	serverIdleTimeout = 2 * clientIdleTimeout        // longer than the client's, so that no request is sent on a connection that is being closed
 )
 
 // Deadlines for the steps of a shutdown, measured from the moment Run's context is canceled. A step is
@@ -81,7 +86,7 @@ type Profile struct {
 	Election  time.Duration // raft.Config.ElectionTimeout: how long a candidate waits for votes
 	Lease     time.Duration // raft.Config.LeaderLeaseTimeout: how long the leader goes without hearing from a majority before it steps down
 	Commit    time.Duration // raft.Config.CommitTimeout: an idle leader resends its commit index within twice this time
-	RPC       time.Duration // timeout for one raft RPC, including a slow fsync on the follower
+	Overdue   time.Duration // time without a leader after which elections get this much longer
 	Rank      time.Duration // delay between successive candidates after Suspect
 }
 
@@ -89,13 +94,13 @@ type Profile struct {
 // gossip takes 0.8 to 1 s to detect that a gateway has stopped.
 func Wired() Profile {
 	return Profile{Heartbeat: 500 * time.Millisecond, Election: 500 * time.Millisecond, Lease: 500 * time.Millisecond,
-		Commit: time.Second, RPC: 3 * time.Second, Rank: 80 * time.Millisecond}
+		Commit: time.Second, Overdue: 3 * time.Second, Rank: 80 * time.Millisecond}
 }
 
 // Wifi returns a profile that tolerates the latency spikes of a wireless link.
 func Wifi() Profile {
 	return Profile{Heartbeat: 600 * time.Millisecond, Election: 600 * time.Millisecond, Lease: 600 * time.Millisecond,
-		Commit: time.Second, RPC: 5 * time.Second, Rank: 150 * time.Millisecond}
+		Commit: time.Second, Overdue: 5 * time.Second, Rank: 150 * time.Millisecond}
 }
 
 // minFrequentTimeout is the lower bound for raft's timeouts without Config.RareHeartbeats. Raft sends the next

@@ -22,7 +22,7 @@ import (
 
 const (
 	keeperTick     = time.Second
-	proposeTimeout = 5 * time.Second // for the changes that the keeper proposes
+	proposeTimeout = diskTimeout
 	// unseenGrace is how long after startup a member may be missing from gossip before it is considered dead.
 	// Gossip takes a while to discover all members.
 	unseenGrace = 10 * time.Second
@@ -44,7 +44,7 @@ type Keeper struct {
 	// Used by reconcileImage only.
 	leaderSince    time.Time              // when this gateway became raft leader, or zero if it is not the leader
 	electingSince  time.Time              // since when a majority has been up without a leader, or zero
-	unregistered   map[string]time.Time   // when each member was first seen alive in an unregistered incarnation
+	unregistered   map[string]mismatch    // the members that are alive in an unregistered incarnation
 	unreached      map[string]time.Time   // when each member was last reported unreachable by some gateway
 	elected        map[election]time.Time // see withoutRepeatedElections
 	lastChallenge  challenge
@@ -58,7 +58,7 @@ type Keeper struct {
 
 // Run runs the keeper until ctx is canceled. It always returns nil.
 func (k *Keeper) Run(ctx context.Context) error {
-	k.unregistered = map[string]time.Time{}
+	k.unregistered = map[string]mismatch{}
 	k.unreached = map[string]time.Time{}
 	k.elected = map[election]time.Time{}
 	k.uplinks = uplinks{}
@@ -174,11 +174,13 @@ func (k *Keeper) readyToLead(ctx context.Context) bool {
 }
 
 // proposeAll proposes the changes one at a time. It stops at the first failure, and the next step recomputes
-// the changes from the new image.
+// the changes from the new image. It also stops after a tick, since on slow disks a more urgent change may be due.
 func (k *Keeper) proposeAll(ctx context.Context, changes []metadata.Change) (idle bool) {
-	ctx, cancel := context.WithTimeout(ctx, proposeTimeout)
-	defer cancel()
+	start := time.Now()
 	for _, c := range changes {
+		if time.Since(start) > keeperTick {
+			return false
+		}
 		if c.At == 0 {
 			c.At = time.Now().UnixMilli()
 		}
@@ -239,10 +241,17 @@ func (k *Keeper) unregisteredFor(now time.Time, m *metadata.Member, g gossip.Mem
 		delete(k.unregistered, m.Name)
 		return 0
 	}
-	if _, ok := k.unregistered[m.Name]; !ok {
-		k.unregistered[m.Name] = now
+	// The image has a registration before gossip does. However long that one took, it must not be fenced.
+	if last, ok := k.unregistered[m.Name]; !ok || last.registered != m.Incarnation {
+		k.unregistered[m.Name] = mismatch{m.Incarnation, now}
 	}
-	return now.Sub(k.unregistered[m.Name])
+	return now.Sub(k.unregistered[m.Name].since)
+}
+
+// mismatch says since when gossip has shown a member in another incarnation than the registered one.
+type mismatch struct {
+	registered uint64
+	since      time.Time
 }
 
 // present reports whether a gateway is alive or suspect and is not about to leave.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
 
@@ -18,9 +19,12 @@ import (
 //
 // Propose returns [ErrUnknownOutcome] if the change may or may not have been applied, and does not retry in
 // that case. Any other error means that the change was definitely not applied: [ErrNoLeader] if no leader
-// accepted it before ctx was done, [ErrStopped] if this gateway is shutting down, [ErrTooLarge] if its
+// accepted it within 5 s or before ctx was done, [ErrStopped] if this gateway is shutting down, [ErrTooLarge] if its
 // encoding exceeds [MaxChangeBytes], or [metadata.ErrInvalid] if it does not have exactly one kind. Test for
 // ErrUnknownOutcome first, because it can be combined with ErrStopped.
+//
+// Callers need no timeout. Once a leader has the change, Propose waits for as long as slow disks may need, but
+// gives up when that leader is replaced.
 func (q *Quorum) Propose(ctx context.Context, c metadata.Change) (metadata.Result, error) {
 	if c.At == 0 {
 		c.At = time.Now().UnixMilli()
@@ -29,8 +33,11 @@ func (q *Quorum) Propose(ctx context.Context, c metadata.Change) (metadata.Resul
 	if err != nil {
 		return metadata.Result{}, err
 	}
+	giveUp := time.After(leaderTimeout)
 	select {
 	case <-q.started:
+	case <-giveUp:
+		return metadata.Result{}, ErrNoLeader
 	case <-q.stopping:
 		return metadata.Result{}, ErrStopped
 	case <-ctx.Done():
@@ -45,6 +52,8 @@ func (q *Quorum) Propose(ctx context.Context, c metadata.Change) (metadata.Resul
 		}
 		// No event signals that a new leader on another gateway is ready to accept changes, so also poll.
 		select {
+		case <-giveUp:
+			return metadata.Result{}, ErrNoLeader
 		case <-changed:
 		case <-time.After(q.c.Profile.Heartbeat / 4):
 		case <-q.stopping:
@@ -66,7 +75,24 @@ func (q *Quorum) tryPropose(ctx context.Context, change []byte) (metadata.Result
 	case leader == "" || leader == q.c.Name:
 		return metadata.Result{}, errNotLeader
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() {
+		q.awaitOtherLeader(ctx, leader)
+		cancel() // the connection to a leader that hangs, or whose disk does, stays open
+	}()
 	return q.client.propose(ctx, leader, change)
+}
+
+// awaitOtherLeader waits until this gateway no longer follows the named leader, or ctx is done.
+func (q *Quorum) awaitOtherLeader(ctx context.Context, leader string) {
+	changed, stop := q.Watch()
+	defer stop()
+	for {
+		if current, _ := q.Leader(); current != leader || retry.Await(ctx, changed) != nil {
+			return
+		}
+	}
 }
 
 // applyLocal applies a proposed change if this gateway is the raft leader and has begun its cluster
@@ -80,6 +106,8 @@ func (q *Quorum) applyLocal(ctx context.Context, change []byte) (metadata.Result
 
 // apply appends a change to the raft log and waits for the result, if this gateway is the raft leader.
 func (q *Quorum) apply(ctx context.Context, change []byte) (metadata.Result, error) {
+	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
+	defer cancel()
 	var none metadata.Result
 	if q.fsm.behind.Load() != nil {
 		return none, errNotLeader // this gateway cannot apply the change, so it would have no result to return
@@ -91,11 +119,12 @@ func (q *Quorum) apply(ctx context.Context, change []byte) (metadata.Result, err
 	case <-ctx.Done():
 		return none, noLeader(ctx)
 	}
-	f := q.raft.Apply(change, q.c.Profile.RPC)
+	var f raft.ApplyFuture
 	done := make(chan error, 1)
 	// This goroutine exits no later than when the leader loses its majority. If raft is shut down first, it
 	// may never exit; see await.
 	go func() {
+		f = q.raft.Apply(change, diskTimeout) // blocks while raft writes
 		done <- f.Error()
 		<-q.proposals
 	}()

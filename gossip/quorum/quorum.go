@@ -36,6 +36,7 @@ type Quorum struct {
 
 	proposals  chan struct{} // semaphore with one element per pending change
 	suspecting atomic.Bool
+	distance   atomic.Int64 // in ns, how much longer requests take because most voters are distant
 	conflict   atomic.Pointer[string]
 	forming    atomic.Pointer[string]   // see Status.Forming
 	removal    atomic.Pointer[response] // the raft leader's response, if it says that this gateway was removed

@@ -82,6 +82,8 @@ func (q *Quorum) mayVote(b ballot) (ok bool, term uint64) {
 	switch {
 	case q.raft.LastIndex() == 0:
 		return q.promise.includes(b.candidate), 0
+	case b.pre && q.isBusyElecting(b.last):
+		return false, 0
 	case first == 0:
 		return true, 0
 	case !b.pre && b.term < first:
@@ -100,7 +102,7 @@ func (q *Quorum) hasLongestLog(b ballot) bool {
 		return true
 	}
 	others := slices.DeleteFunc(voterNames(q.Servers()), func(name string) bool { return name == q.c.Name || name == b.candidate })
-	if slices.ContainsFunc(q.queryAll(others), func(resp response) bool { return b.last.isBefore(entryID{resp.Last, resp.LastTerm}) }) {
+	if slices.ContainsFunc(q.queryAll(others, queryTimeout), func(resp response) bool { return b.last.isBefore(entryID{resp.Last, resp.LastTerm}) }) {
 		return false
 	}
 	q.restored.longest.Store(&b)
@@ -114,12 +116,8 @@ func (e entryID) isBefore(o entryID) bool {
 
 // queryAll requests the status of the named gateways. It returns the responses of those that are reachable
 // and have a log of this site.
-func (q *Quorum) queryAll(names []string) (responses []response) {
-	timeout := queryTimeout
-	if r, ok := q.running(); ok { // see Keeper.adaptTimeouts
-		timeout += r.ReloadableConfig().ElectionTimeout - q.c.Profile.Election
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+func (q *Quorum) queryAll(names []string, timeout time.Duration) (responses []response) {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout+time.Duration(q.distance.Load()))
 	defer cancel()
 	var wg sync.WaitGroup
 	all := make([]response, len(names))
@@ -290,7 +288,7 @@ func (q *Quorum) onLaterTerm(follower string, req *raft.AppendEntriesRequest, re
 	case req.LeaderCommitIndex < resp.LastLog: // it steps down, and the next leader commits another entry
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), q.c.Profile.RPC)
+	ctx, cancel := context.WithTimeout(context.Background(), diskTimeout)
 	defer cancel()
 	return q.adoptTerm(ctx, resp.Term)
 }

@@ -75,9 +75,9 @@ func (q *Quorum) handle(ctx context.Context, peer string, r *request) response {
 		}
 		return response{}
 	case kindStatus:
-		last := q.raft.LastIndex()
-		term, _ := q.store.termOf(last) // 0 if unreadable
-		resp := response{Applied: q.raft.AppliedIndex(), Last: last, LastTerm: term, Site: q.Site(), Removed: q.hasRemoved(peer)}
+		last := q.lastEntry()
+		resp := response{Applied: q.raft.AppliedIndex(), Last: last.index, LastTerm: last.term, Site: q.Site(), Removed: q.hasRemoved(peer)}
+		resp.Voting = q.store.isVoting()
 		resp.Complete = resp.Removed && q.Image().IsComplete()
 		resp.Diverged = resp.Removed && q.lacks(entryID{r.Index, r.Term})
 		return resp

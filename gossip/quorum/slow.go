@@ -26,18 +26,27 @@ func diskState(m gossip.Member) controller.Disk {
 	return controller.DiskHealthy
 }
 
-// adaptTimeouts extends the election timeout to leave time for a connection and a vote when most voters have
-// a long round trip. Short round trips have no effect.
+// An election takes electionFlushes, one after another: the candidate and then a voter write a term and a vote, with
+// two flushes each. Flushes count up to maxElectionFlush, or a disk that has hung once could delay the next election by
+// minutes. Raft waits up to twice its timeout, which covers disks that are about to count as stuck.
+const (
+	electionFlushes  = 8
+	maxElectionFlush = stuckFlush / 4
+)
+
+// adaptTimeouts extends the election timeout, so that no election ends before its votes can arrive. It adds the time that
+// the fastest majority needs for a connection, a vote and their flushes. Short round trips and healthy disks have no effect.
 //
-// It also extends it while most voters are up, but elect no leader. A vote takes three writes, so on slow disks each
-// election would end before its votes arrive.
+// Gossip reports only disks that count as slow. For those that are almost slow, it also extends the timeout while most
+// voters are up, but elect no leader.
 func (k *Keeper) adaptTimeouts(members []gossip.Member) {
 	q := k.Quorum
 	voters := voterNames(q.Servers())
-	var trips []time.Duration
+	var trips, flushes []time.Duration
 	for _, m := range members {
 		if present(m) && slices.Contains(voters, m.Name) {
 			trips = append(trips, m.RoundTrip)
+			flushes = append(flushes, time.Duration(m.Meta.FlushSeconds)*time.Second)
 		}
 	}
 	hasMajority := len(trips) > len(voters)/2
@@ -52,9 +61,12 @@ func (k *Keeper) adaptTimeouts(members []gossip.Member) {
 		return
 	}
 	slices.Sort(trips)
-	extra := (4 * trips[len(voters)/2]).Truncate(q.c.Profile.Election)
+	slices.Sort(flushes)
+	distance := (4 * trips[len(voters)/2]).Truncate(q.c.Profile.Election)
+	q.distance.Store(int64(distance))
+	extra := distance + electionFlushes*min(flushes[len(voters)/2], maxElectionFlush)
 	if k.isElectionOverdue() {
-		extra += q.c.Profile.RPC
+		extra += q.c.Profile.Overdue
 	}
 	if c := q.raft.ReloadableConfig(); c.ElectionTimeout != q.c.Profile.Election+extra {
 		c.ElectionTimeout = q.c.Profile.Election + extra
@@ -65,7 +77,7 @@ func (k *Keeper) adaptTimeouts(members []gossip.Member) {
 }
 
 func (k *Keeper) isElectionOverdue() bool {
-	return !k.electingSince.IsZero() && time.Since(k.electingSince) > k.Quorum.c.Profile.RPC
+	return !k.electingSince.IsZero() && time.Since(k.electingSince) > k.Quorum.c.Profile.Overdue
 }
 
 // unableToReach returns the live gateways that cannot connect to the named gateway's site port.

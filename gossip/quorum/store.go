@@ -40,6 +40,8 @@ type store struct {
 	flushes     flushtime.Meter
 	beforeFlush func()                 // test hook called before each flush to simulate a slow disk; may be nil
 	failure     atomic.Pointer[string] // the error from the last write, or nil
+	voteTerm    atomic.Uint64          // the term of the vote that raft writes next; see SetUint64
+	voting      atomic.Int32           // the number of terms and votes that are being written
 	closing     chan struct{}
 	once        sync.Once
 }
@@ -199,8 +201,24 @@ func deleteAll(b *bolt.Bucket, keys [][]byte) error {
 
 // Set implements raft.StableStore.
 func (s *store) Set(key, value []byte) error {
-	return s.update(func(tx *bolt.Tx) error { return tx.Bucket(bucketStable).Put(key, seal(key, value)) })
+	isVote := bytes.Equal(key, keyVote)
+	if isVote || bytes.Equal(key, keyTerm) {
+		s.voting.Add(1)
+		defer s.voting.Add(-1)
+	}
+	return s.update(func(tx *bolt.Tx) error {
+		b := tx.Bucket(bucketStable)
+		if isVote {
+			if err := b.Put(keyLastVoteTerm, seal(keyLastVoteTerm, logKey(s.voteTerm.Load()))); err != nil {
+				return err
+			}
+		}
+		return b.Put(key, seal(key, value))
+	})
 }
+
+// isVoting reports whether raft is writing a term or a vote, so that it is taking part in an election.
+func (s *store) isVoting() bool { return s.voting.Load() > 0 }
 
 // Get implements raft.StableStore. It returns nil if there is no value.
 func (s *store) Get(key []byte) (value []byte, err error) {
@@ -219,7 +237,14 @@ func (s *store) Get(key []byte) (value []byte, err error) {
 // SetUint64 implements raft.StableStore. Raft panics if the term cannot be written, but a gateway with a full
 // or failed disk still has other work to do, so this method retries instead of failing. In the meantime raft
 // is blocked on this gateway and the other voters continue without it.
+//
+// Raft writes a vote as its term and then its candidate, and acts on it only after both. They share a transaction,
+// which saves a third of an election's flushes.
 func (s *store) SetUint64(key []byte, v uint64) error {
+	if bytes.Equal(key, keyLastVoteTerm) {
+		s.voteTerm.Store(v)
+		return nil
+	}
 	for {
 		if err := s.Set(key, logKey(v)); err == nil || !bytes.Equal(key, keyTerm) {
 			return err
@@ -234,8 +259,9 @@ func (s *store) SetUint64(key []byte, v uint64) error {
 
 // Keys that raft uses.
 var (
-	keyTerm = []byte("CurrentTerm")
-	keyVote = []byte("LastVoteCand") // written last for each vote
+	keyTerm         = []byte("CurrentTerm")
+	keyLastVoteTerm = []byte("LastVoteTerm")
+	keyVote         = []byte("LastVoteCand") // written last for each vote
 )
 
 // GetUint64 implements raft.StableStore. It returns 0 if there is no value.

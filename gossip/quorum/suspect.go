@@ -39,7 +39,7 @@ func (q *Quorum) replaceLeader(r *raft.Raft, name string) {
 	case <-q.stopping:
 		return
 	}
-	if !q.isNext(r, name) {
+	if !q.couldWin(name) || !q.isNext(r, name) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), q.c.Profile.Heartbeat)
@@ -55,6 +55,8 @@ func (q *Quorum) replaceLeader(r *raft.Raft, name string) {
 func (q *Quorum) isNext(r *raft.Raft, name string) bool {
 	_, leader := r.LeaderWithID()
 	switch {
+	case q.store.isVoting():
+		return false
 	case leader != "": // even as a candidate, which then forgets that leader
 		return string(leader) == name
 	case r.State() != raft.Follower:
@@ -64,8 +66,33 @@ func (q *Quorum) isNext(r *raft.Raft, name string) bool {
 	return err == nil && voted < r.CurrentTerm()
 }
 
-// keyLastVoteTerm is raft's key for the last term in which this gateway voted.
-var keyLastVoteTerm = []byte("LastVoteTerm")
+// couldWin reports whether a majority is left without the suspect and the voters that are busy with another election.
+// A candidate asks for votes only after it has written its term, which on a slow disk takes far longer than Profile.Rank.
+func (q *Quorum) couldWin(suspect string) bool {
+	voters := voterNames(q.Servers())
+	others := slices.DeleteFunc(slices.Clone(voters), func(v string) bool { return v == suspect || v == q.c.Name })
+	free := len(others) + 1
+	own := q.lastEntry()
+	for _, resp := range q.queryAll(others, q.c.Profile.Rank) {
+		if resp.Voting && !(entryID{resp.Last, resp.LastTerm}).isBefore(own) {
+			free--
+		}
+	}
+	return free > len(voters)/2
+}
+
+// isBusyElecting reports whether this gateway is writing for an election that another candidate, whose log ends at last,
+// should leave alone. Raft would grant it a pre-vote, and the two would split the vote.
+func (q *Quorum) isBusyElecting(last entryID) bool {
+	return q.store.isVoting() && !q.lastEntry().isBefore(last)
+}
+
+// lastEntry returns the end of this gateway's log. Its term is 0 if it can't be read.
+func (q *Quorum) lastEntry() entryID {
+	index := q.raft.LastIndex()
+	term, _ := q.store.termOf(index)
+	return entryID{index, term}
+}
 
 // rank returns this gateway's position among the voters, not counting the given one, or -1 if this gateway is
 // not a voter.

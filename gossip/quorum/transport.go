@@ -52,7 +52,7 @@ func newTransport(c *Config, s *streamLayer, book *addressBook, filter rpcFilter
 	t := &raftTransport{filter: filter, in: make(chan raft.RPC), done: make(chan struct{}), heartbeats: newHeartbeats(c)}
 	s.closed = t.heartbeats.recordClose
 	t.NetworkTransport = raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		ServerAddressProvider: book, Logger: newRaftLog(c.Logger), Stream: s, MaxPool: 3, MaxRPCsInFlight: rpcsInFlight, Timeout: c.Profile.RPC})
+		ServerAddressProvider: book, Logger: newRaftLog(c.Logger), Stream: s, MaxPool: 3, MaxRPCsInFlight: rpcsInFlight, Timeout: diskTimeout})
 	return t
 }
 

@@ -55,17 +55,18 @@ type response struct {
 	// LastTerm is the term of Last.
 	LastTerm uint64 `msgpack:"lt,omitempty"`
 	Site     string `msgpack:"site,omitempty"`
+	Voting   bool   `msgpack:"voting,omitempty"`   // it is writing a term or a vote
 	Removed  bool   `msgpack:"removed,omitempty"`  // the client was removed from Site; set only by the raft leader
 	Complete bool   `msgpack:"complete,omitempty"` // only with Removed: no partition has had an unclean election
 	Diverged bool   `msgpack:"diverged,omitempty"` // only with Removed: the site never had the entry named in the request
 }
 
-// timeout returns the timeout for responding to r, which is at most maxForwardTimeout.
+// timeout returns the timeout for responding to r, which is at most diskTimeout.
 func (r *request) timeout() time.Duration {
-	if ms := r.WaitMS; ms > 0 && ms < maxForwardTimeout.Milliseconds() {
+	if ms := r.WaitMS; ms > 0 && ms < diskTimeout.Milliseconds() {
 		return time.Duration(ms) * time.Millisecond
 	}
-	return maxForwardTimeout
+	return diskTimeout
 }
 
 // appendFrame encodes v as a frame and appends it to dst.

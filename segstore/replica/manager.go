@@ -405,15 +405,16 @@ func (m *Manager) local(id metadata.PartitionID) *localReplica {
 // propose sends an ISR change to the controller and passes the response to the partition.
 func (m *Manager) propose(l *localReplica, a *metadata.AlterPartition) {
 	m.Go(func(ctx context.Context) {
-		ctx, cancel := context.WithTimeout(ctx, alterTimeout)
+		queued, cancel := context.WithTimeout(ctx, alterTimeout)
 		defer cancel()
 		select {
 		case m.alters <- struct{}{}:
 			defer func() { <-m.alters }()
-		case <-ctx.Done():
-			l.altered(a, metadata.Result{}, ctx.Err())
+		case <-queued.Done():
+			l.altered(a, metadata.Result{}, queued.Err())
 			return
 		}
+		// The response has no deadline here. Only it can reveal a rejection, and until then the high watermark waits for the request's replicas.
 		r, err := m.cfg.Controller.Propose(ctx, metadata.Change{At: time.Now().UnixMilli(), AlterPartition: a})
 		m.counts.alters.Add(1)
 		l.altered(a, r, err)
@@ -431,7 +432,8 @@ func (m *Manager) handOver(e *metadata.Elect) {
 		if err == nil {
 			err = r.Err()
 		}
-		if err != nil && !errors.Is(err, metadata.ErrInvalidUpdateVersion) {
+		isPending := ctx.Err() != nil // slow disks may still commit it
+		if err != nil && !isPending && !errors.Is(err, metadata.ErrInvalidUpdateVersion) {
 			m.log.Warn("this gateway cannot lead a partition, and no other leader was elected", "partition", e.Partition, "error", err)
 		}
 	})

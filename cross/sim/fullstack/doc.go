@@ -6,7 +6,7 @@
 //
 //   - The sockets (network_test.go) have no flow control, options or epoll. There is no mDNS and no virtual IP.
 //   - The journal is on vfstest.PowerCut. Other files, including Raft's, are real: they are slow and stall, but never fail or lose
-//     a write. Their flushes take at most 0.4 s, so that the six flushes of a vote fit into Raft's timeout.
+//     a write.
 //   - The upstream is kfake. There are no bridges and no board, and no message is retained.
 //   - Disks and segments are smaller than a config allows, and the controller waits seconds instead of minutes (config_test.go).
 //   - Kafka clients and devices with QoS 2 call the write path directly. One device per gateway publishes over MQTT.

@@ -113,7 +113,7 @@ func newJournalDisk() *vfstest.PowerCut {
 }
 
 // Flush implements overlay.Host, for the files beside the journal.
-func (p *process) Flush() { p.flush(min(p.g.flushTime, healthyFlushTime)) }
+func (p *process) Flush() { p.flush(p.g.flushTime) }
 
 // flush takes as long as a flush of the process's disk. Opening the parts takes no time.
 func (p *process) flush(longest time.Duration) {
