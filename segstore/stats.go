@@ -48,6 +48,14 @@ func (s *Store) PendingFlush() (longest time.Duration) {
 	return longest
 }
 
+// FlushTime returns Stats.FlushSeconds as a duration. Unlike Stats, it never blocks.
+func (s *Store) FlushTime() (slowest time.Duration) {
+	for _, l := range s.lanes {
+		slowest = max(slowest, l.flushes.Damped())
+	}
+	return slowest
+}
+
 // IsFull reports whether any lane has no space for the backlog. Unlike Stats, it never blocks.
 func (s *Store) IsFull() bool { return s.FullLanes() != 0 }
 
@@ -96,8 +104,8 @@ func (s *Store) Stats() Stats {
 			st.Failed = true
 			st.FailureReason = *l.failureReason.Load()
 		}
-		st.FlushSeconds = max(st.FlushSeconds, l.flushes.Damped().Seconds())
 	}
+	st.FlushSeconds = s.FlushTime().Seconds()
 	return st
 }
 

@@ -126,7 +126,7 @@ func (b *bridge) put(key string, value []byte) {
 	if old, _ := b.cfg.Table.Get(key); bytes.Equal(old, value) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), writeTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), b.cfg.Table.Timeout(writeTimeout))
 	defer cancel()
 	if err := b.cfg.Table.Put(ctx, key, value); err != nil {
 		b.log.Debug("the bridge's state can't be saved yet", "key", key, "error", err) // the cause has its own warning

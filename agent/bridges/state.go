@@ -136,7 +136,7 @@ func (b *bridge) storeState(state string) bool {
 		return false
 	}
 	r.Headers = slices.Insert(r.Headers, 0, batch.RecordHeader{Key: record.HeaderBridge, Value: []byte(b.Name)}) // an old state must not reach the broker
-	ctx, cancel := context.WithTimeout(context.Background(), writeTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), b.cfg.Table.Timeout(writeTimeout))
 	defer cancel()
 	return b.cfg.Records.Commit(ctx, p, &r) == nil
 }

@@ -244,6 +244,11 @@ var examples = []struct {
 	{"another one is not registered", onlyG1, func(s state) { s.g3.ID = 0 }},
 	{"an old version", onlyG1, func(s state) { s.Site.Behind = "change 7 is unknown" }},
 	{"the site port is blocked", onlyG1, func(s state) { s.Site.Quorum.HasQuorum = false }},
+	{"slow disks delay an election", onlyG1, func(s state) {
+		s.g1.FlushSeconds, s.g2.FlushSeconds = 1, 2
+		s.g3.State, s.Site.Quorum.HasQuorum = api.MemberDead, false
+	}},
+	{"the site port is blocked, and a disk that no election needs is slow", onlyG1, func(s state) { s.g2.FlushSeconds, s.Site.Quorum.HasQuorum = 1, false }},
 	{"fenced", wholeSite, func(s state) { s.g1.Fenced = true }},
 	{"removed", onlyG1, func(s state) { s.Site.Quorum.Removed = true }},
 	{"maintenance", wholeSite, func(s state) { s.g2.Evacuated, s.SiteConfig.RollingOut = true, true }},

@@ -194,7 +194,7 @@ func (s *SiteConfig) decide(ctx context.Context, site *configdata.Site, candidat
 	if !isOver && !s.table.Leads() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, 2*reportTimeout)
+	ctx, cancel := context.WithTimeout(ctx, 2*s.table.Timeout(reportTimeout))
 	defer cancel()
 	reason := rejectionReason(site, d)
 	if reason == "" {

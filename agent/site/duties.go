@@ -383,9 +383,7 @@ func (s *ReplicatedSite) gossipUpdate() func(*gossip.Meta) {
 	deadLetters := s.uplink.DeadLettered()
 	free, _ := vfs.OS.Free(s.config.Gateway.Data) // 0 if unknown
 	free = free >> diskFreeShift << diskFreeShift
-	stats := s.store.Stats()
 	fails := s.store.WritesFail()
-	flush := int(max(stats.FlushSeconds, s.raft.FlushTime().Seconds()))
 	formed := s.ID()
 	noMajority := s.CheckMajority() != nil
 	return func(m *gossip.Meta) {
@@ -397,7 +395,6 @@ func (s *ReplicatedSite) gossipUpdate() func(*gossip.Meta) {
 		m.Uplink = uplink
 		m.DiskFree = free
 		m.DiskFailed = fails
-		m.FlushSeconds = flush
 	}
 }
 

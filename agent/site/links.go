@@ -109,18 +109,25 @@ func (s *ReplicatedSite) membersToProbe() []gossip.Member {
 // disk.
 const stallsInterval = 250 * time.Millisecond
 
-// isSlow reports whether a gateway's disk takes seconds for each flush.
-func (s *ReplicatedSite) isSlow(n metadata.NodeID) bool {
+// slowFlush implements replica.Options.SlowFlush.
+func (s *ReplicatedSite) slowFlush(n metadata.NodeID) time.Duration {
 	name := s.Quorum.Image().NameOf(n)
-	return slices.ContainsFunc(s.Gossip.Members(), func(m gossip.Member) bool { return m.Name == name && m.Meta.FlushSeconds > 0 })
+	for _, m := range s.presentMembers() {
+		if m.Name == name {
+			return time.Duration(m.Meta.FlushSeconds) * time.Second
+		}
+	}
+	return 0
 }
 
-// reportStalls publishes through gossip whether this gateway's disk is stalled, failing or full, so that
+// reportStalls publishes through gossip whether this gateway's disk is slow, stalled, failing or full, so that
 // other gateways take over as leaders. It has its own goroutine, because run may block on the disk.
 func (s *ReplicatedSite) reportStalls(ctx context.Context) error {
 	for {
 		stalls := s.Replicas.IsUnfitToLead(s.config.Internal.RebalanceAfter) || s.raft.FlushStalls()
+		flush := max(s.store.FlushTime(), s.raft.FlushTime())
 		_ = s.Gossip.UpdateMeta(func(m *gossip.Meta) { // errors are logged by run
+			m.FlushSeconds = int(flush.Round(time.Second).Seconds())
 			m.FlushStalls = stalls
 			m.RaftFailing = s.raft.IsStuck()
 			m.FullLanes = s.store.FullLanes()

@@ -138,7 +138,7 @@ func (s *ReplicatedSite) open() error {
 		Peers:         s.peers,
 		MinInsync:     controller.MinInsync,
 		MaxReplicaLag: s.config.Internal.MaxReplicaLag,
-		Slow:          s.isSlow,
+		SlowFlush:     s.slowFlush,
 		CannotLead:    s.cannotLead,
 		ScrubInterval: s.config.Internal.ScrubEvery,
 	})

@@ -185,8 +185,11 @@ func (o *Orphans) setOffering(stream string) {
 }
 
 // maxAdoptionWait limits AwaitAdoption. A registration and an adoption take well below a second if the site
-// has a majority.
-const maxAdoptionWait = 5 * time.Second
+// has a majority. On slow disks they take up to adoptionCommits, with the changes that they queue behind.
+const (
+	maxAdoptionWait = 5 * time.Second
+	adoptionCommits = 4
+)
 
 // AwaitAdoption waits up to a few seconds for the site to adopt this gateway's orphaned backlog. Devices
 // should connect only afterward, or other gateways would drain their new records immediately, unaware of the
@@ -194,7 +197,7 @@ const maxAdoptionWait = 5 * time.Second
 func (o *Orphans) AwaitAdoption(ctx context.Context) {
 	applied, cancel := o.cfg.Replicas.Watch()
 	defer cancel()
-	ctx, stop := context.WithTimeout(ctx, maxAdoptionWait)
+	ctx, stop := context.WithTimeout(ctx, maxAdoptionWait+adoptionCommits*o.cfg.Replicas.SlowCommit())
 	defer stop()
 	unknown := func(c metadata.StreamConfig) bool {
 		isOrphan := metadata.IsOrphan(c.Name) && c.Drains()

@@ -63,6 +63,9 @@ const (
 	claimsAhead = 64
 )
 
+// timeout extends a stall timeout on slow disks, since a command makes progress by a write to the table.
+func (g *gate) timeout(base time.Duration) time.Duration { return g.d.c.Table.Timeout(base) }
+
 // Allows implements [mqtt.Commands].
 func (d *Downlink) Allows(topic string) bool { return d.c.Allows(topic) }
 
@@ -128,7 +131,7 @@ func (g *gate) admitRepeat(m *record.Message, d fanout.Delivery) mqtt.Admission 
 		return g.admitRetained(m, d)
 	}
 	a := g.admitCommand(m, d, false)
-	if !a.MustWait || g.redeliveries.at(0) < stallTimeout {
+	if !a.MustWait || g.redeliveries.at(0) < g.timeout(stallTimeout) {
 		return a
 	}
 	if g.mayReject(m.Topic, m.Command.Device, d) {
@@ -157,7 +160,7 @@ func (g *gate) followsDropped(m *record.Message) (waited time.Duration, mustWait
 		return written || !requested || waited >= maxStallTimeout
 	})
 	isOnTopic := slices.ContainsFunc(g.dropped, func(c droppedCommand) bool { return c.topic == m.Topic })
-	return waited - stallTimeout, isOnTopic && hasRecord(m)
+	return waited - g.timeout(stallTimeout), isOnTopic && hasRecord(m)
 }
 
 // hasRecord reports whether a message is stored in a log. A message that is not may never be offered again,
@@ -317,7 +320,7 @@ func (g *gate) admitRetained(m *record.Message, d fanout.Delivery) mqtt.Admissio
 		return mqtt.Admission{Message: local, Claim: c}
 	case m.IsState(): // the table has no space for its outcome
 		return mqtt.Admission{Message: local}
-	case waited < retainedStallTimeout:
+	case waited < g.timeout(retainedStallTimeout):
 		return g.wait(waited)
 	}
 	g.retained = stall{}
@@ -351,12 +354,12 @@ func (g *gate) admitMessage(m *record.Message, d fanout.Delivery, p fanout.Progr
 	hasUnregistered := max(from, registered) < end
 	if len(older) > 0 || hasUnregistered {
 		waited := g.commands.at(next)
-		if waited < stallTimeout {
+		if waited < g.timeout(stallTimeout) {
 			return g.wait(waited)
 		}
 		canWait := hasRecord(m) && waited < maxStallTimeout
 		if recorded := g.withdraw(older, d) && !hasUnregistered; !recorded && canWait {
-			return g.wait(waited - stallTimeout)
+			return g.wait(waited - g.timeout(stallTimeout))
 		}
 		if hasUnregistered {
 			g.allOvertaken = end

@@ -855,7 +855,7 @@ func (d *Downlink) handleRequest(ctx context.Context, m *record.Message) ([]byte
 	case d.c.HandleRequest == nil:
 		return nil, errors.New("the gateway that tracks commands does not accept admin requests")
 	}
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, d.c.Table.Timeout(requestTimeout))
 	defer cancel()
 	response, err := d.c.HandleRequest(ctx, m.Topic, m.Payload)
 	if !json.Valid(response) || len(response) > maxResponseBytes {

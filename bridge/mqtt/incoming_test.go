@@ -74,6 +74,8 @@ func (s *gatewaySessions) Save(_ context.Context, id string, state func() *sessi
 
 func (s *gatewaySessions) Close(id string, e session.End) { s.put(id, e.State, false) }
 
+func (s *gatewaySessions) Timeout(base time.Duration) time.Duration { return base }
+
 func (s *gatewaySessions) Seconds() int64 { return time.Now().Unix() }
 
 func (s *gatewaySessions) put(id string, state *session.State, open bool) error {

@@ -326,7 +326,7 @@ func (c *conn) saveSubscriptions() error {
 
 // saveWithin saves the session, and returns once it is on disk or the timeout expires.
 func (c *conn) saveWithin(timeout time.Duration) error {
-	ctx, cancel := context.WithTimeout(c.ctx, timeout)
+	ctx, cancel := context.WithTimeout(c.ctx, c.s.sessions.Timeout(timeout))
 	defer cancel()
 	return c.s.sessions.Save(ctx, c.sessionKey, c.state)
 }

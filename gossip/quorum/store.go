@@ -70,7 +70,8 @@ func openStore(dir string) (*store, error) {
 }
 
 func (s *store) update(fn func(tx *bolt.Tx) error) error {
-	err := s.flushes.Measure(func() error {
+	const flushes = 2 // bbolt syncs the data, and then the meta page
+	err := s.flushes.MeasureEach(flushes, func() error {
 		if s.beforeFlush != nil {
 			s.beforeFlush()
 		}

@@ -45,7 +45,7 @@ type Meta struct {
 	DiskFree          int64  `msgpack:"ff,omitempty" json:"disk_free_bytes"`
 	SegmentBytes      int64  `msgpack:"sb,omitempty" json:"-"`                             // limits batches above metadata.MaxClientBatchBytes
 	DiskFailed        bool   `msgpack:"fl,omitempty" json:"disk_failed"`                   // its disk has failed, so it acknowledges no records
-	FlushSeconds      int    `msgpack:"fs,omitempty" json:"flush_seconds"`                 // duration of a flush, rounded down; 0 on a healthy disk
+	FlushSeconds      int    `msgpack:"fs,omitempty" json:"flush_seconds"`                 // duration of a flush, rounded; 0 on a healthy disk
 	RaftFailing       bool   `msgpack:"rf,omitempty" json:"-"`                             // its writes of the site's metadata are failing or hanging
 	FlushStalls       bool   `msgpack:"st,omitempty" json:"-"`                             // its disk was full, stalled or failed in the last few minutes
 	DiskLow           bool   `msgpack:"lo,omitempty" json:"-"`                             // it may soon run out of space for its backlog

@@ -126,7 +126,12 @@ func newSite(t testing.TB, delay time.Duration) *testSite {
 			t.Fatal(err)
 		}
 		g.replicas = replica.NewManager(replica.Config{Store: g.store, Peers: s, Controller: s, MinInsync: controller.MinInsync,
-			Slow: func(n metadata.NodeID) bool { return int32(n) == s.slow.Load() }})
+			SlowFlush: func(n metadata.NodeID) time.Duration {
+				if int32(n) == s.slow.Load() {
+					return time.Second
+				}
+				return 0
+			}})
 		s.running.Go(func() { g.replicas.Run(ctx) })
 		s.gateways = append(s.gateways, g)
 		r := s.propose(metadata.Change{Register: &metadata.Register{Name: fmt.Sprint("g", i+1), Address: "x",

@@ -72,7 +72,7 @@ func newLocalReplica(m *Manager, id metadata.PartitionID, log *segstore.Log) (*l
 	}
 	m.sharing.share(l)
 	self, incarnation := m.Self()
-	l.p = NewPartition(id, log, stored.HighWatermark, Options{Self: self, MaxReplicaLag: m.cfg.MaxReplicaLag, Slow: m.cfg.Slow, CannotLead: m.cfg.CannotLead,
+	l.p = NewPartition(id, log, stored.HighWatermark, Options{Self: self, MaxReplicaLag: m.cfg.MaxReplicaLag, SlowFlush: m.cfg.SlowFlush, CannotLead: m.cfg.CannotLead,
 		Fenced: l.isFenced, Standalone: m.cfg.Standalone})
 	l.p.Registered(incarnation)
 	if err := l.replay(stored.producers); err != nil {

@@ -45,9 +45,9 @@ type Config struct {
 	// the site-wide config is used unchanged.
 	EffectiveConfig func(metadata.StreamConfig) metadata.StreamConfig
 	MaxReplicaLag   time.Duration
-	Slow            func(metadata.NodeID) bool // see Options
-	CannotLead      func(metadata.NodeID) bool // see Options
-	ScrubInterval   time.Duration              // how long one scrub of all replicas takes; 0 disables scrubbing
+	SlowFlush       func(metadata.NodeID) time.Duration // see Options
+	CannotLead      func(metadata.NodeID) bool          // see Options
+	ScrubInterval   time.Duration                       // how long one scrub of all replicas takes; 0 disables scrubbing
 	// Standalone is set on a standalone gateway, which can never have followers. Its logs are not replicated,
 	// MinInsync is ignored, and Peers may be nil.
 	Standalone bool
@@ -437,6 +437,25 @@ func (m *Manager) handOver(e *metadata.Elect) {
 			m.log.Warn("this gateway cannot lead a partition, and no other leader was elected", "partition", e.Partition, "error", err)
 		}
 	})
+}
+
+// A commit takes commitFlushes: the leader and a follower each finish one flush and make another. Flushes count up
+// to maxCommitFlush, because a disk that hangs leaves the ISR.
+const (
+	commitFlushes  = 4
+	maxCommitFlush = 5 * time.Second
+)
+
+// SlowCommit returns how long a commit may take on the site's slowest disk, or 0 if no disk counts as slow. Add it to a
+// timeout that spans a commit. Otherwise that timeout would always expire on slow disks, and its work never be done.
+func (m *Manager) SlowCommit() time.Duration {
+	slowest := m.cfg.Store.FlushTime().Round(time.Second)
+	if m.cfg.SlowFlush != nil {
+		for n := range m.Image().Members {
+			slowest = max(slowest, m.cfg.SlowFlush(n))
+		}
+	}
+	return commitFlushes * min(slowest, maxCommitFlush)
 }
 
 // IsUnfitToLead reports whether other gateways should lead instead of this one, because its disk is stalling,

@@ -151,6 +151,7 @@ type followerProgress struct {
 	lastFetch    time.Duration // when its last request arrived
 	lastFetchEnd int64         // the leader's end offset at that time
 	lastCaughtUp time.Duration // when it was last known to have reached the leader's end
+	rejoinAt     time.Duration // see isExcludedFromISR
 	sentHW       int64         // the last high watermark sent to it
 	readState    ReadState     // state of the log read for its last request
 }
@@ -177,8 +178,8 @@ type Log interface {
 type Options struct {
 	Self          metadata.NodeID
 	MaxReplicaLag time.Duration // how long a follower may lag; 0 means DefaultMaxReplicaLag
-	// Slow, if non-nil, reports whether a gateway's disk takes seconds per flush.
-	Slow func(metadata.NodeID) bool
+	// SlowFlush, if non-nil, returns how long a gateway's disk takes per flush, or 0 if it does not count as slow.
+	SlowFlush func(metadata.NodeID) time.Duration
 	// Fenced, if non-nil, reports whether the controller has fenced a gateway.
 	Fenced func(metadata.NodeID) bool
 	// CannotLead, if non-nil, reports whether a gateway is alive, but cannot be reached from this one or cannot write.
@@ -792,6 +793,7 @@ func (p *Partition) nextAlter(now time.Duration) *metadata.AlterPartition {
 		for _, n := range isr {
 			if !p.state.InISR(n) {
 				p.followers[n].lastCaughtUp = now // or the next request could remove it again
+				p.followers[n].rejoinAt = now + tableRejoinInterval
 			}
 		}
 	}
@@ -845,7 +847,19 @@ func (p *Partition) isLagging(now time.Duration, f *followerProgress) bool {
 	if p.recovering && p.hasNoFetches() {
 		maxLag *= recoveryLagFactor
 	}
-	return f.end < p.log.UnsyncedOffset() && now-f.lastCaughtUp > maxLag
+	lag := now - f.lastCaughtUp
+	if f.end >= p.log.UnsyncedOffset() || lag <= maxLag {
+		return false
+	}
+	// If the leader's disk is slow too, the follower gets the time to finish one such flush and make another.
+	return lag > maxLag+2*min(p.slowFlush(p.opt.Self), maxCommitFlush)
+}
+
+func (p *Partition) slowFlush(n metadata.NodeID) time.Duration {
+	if p.opt.SlowFlush == nil {
+		return 0
+	}
+	return p.opt.SlowFlush(n)
 }
 
 // mayJoin reports whether a follower may join the ISR. It must have reached both the high watermark and the
@@ -873,17 +887,22 @@ func (p *Partition) cannotLead(n metadata.NodeID) bool {
 //
 // A fenced follower may still be fetching, but including it would make the controller reject the whole
 // request, which would keep other followers out as well. A follower with a slow disk is kept out as long as
-// enough others keep up. On a low-traffic partition it would otherwise catch up after every record, rejoin,
-// and delay the next one.
+// enough others with much faster disks keep up. On a low-traffic partition it would otherwise catch up after
+// every record, rejoin, and delay the next one. But a gateway knows that its copy of a table is current only while
+// it is in the ISR, so it may rejoin that of a table once per tableRejoinInterval.
 func (p *Partition) isExcludedFromISR(now time.Duration, n metadata.NodeID) bool {
 	if p.opt.Fenced != nil && p.opt.Fenced(n) {
 		return true
 	}
-	if p.opt.Slow == nil || !p.opt.Slow(n) {
+	flush := p.slowFlush(n)
+	if flush == 0 || (metadata.IsTable(p.id.Stream) && now >= p.followers[n].rejoinAt) {
 		return false
 	}
-	return len(p.stayingInSync(now)) >= max(p.minInsync, 2)
+	faster := slices.DeleteFunc(p.stayingInSync(now), func(o metadata.NodeID) bool { return 2*p.slowFlush(o) >= flush })
+	return len(faster) >= max(p.minInsync, 2)
 }
+
+const tableRejoinInterval = time.Minute
 
 // shouldKeepSuccessors reports whether lagging followers should be kept in the ISR when removing them would shrink
 // it below min_insync. No records can be committed either way, but the fault may lie with this leader's own

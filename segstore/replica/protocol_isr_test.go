@@ -97,14 +97,14 @@ func TestRejectedISRChange(t *testing.T) {
 // record would otherwise have to wait for its disk.
 func TestFollowerWithSlowDiskStaysOutOfISR(t *testing.T) {
 	site := newManualSite(t)
-	slow := true
-	site.gateways[A].opt.Slow = func(n metadata.NodeID) bool { return n == C && slow }
+	flushes := map[metadata.NodeID]time.Duration{C: time.Second}
+	site.gateways[A].opt.SlowFlush = func(n metadata.NodeID) time.Duration { return flushes[n] }
 	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
 	site.replicate(1, A, B, C)
 	if a := site.gateways[A].requestedISR; a != nil {
 		t.Fatalf("A requests the ISR %v, want no request", a.ISR)
 	}
-	slow = false
+	clear(flushes)
 	site.handleEffects(A, site.gateways[A].Tick(site.now))
 	if a := site.gateways[A].requestedISR; a == nil || len(a.ISR) != 3 {
 		t.Errorf("when C's disk is fast again, A requests %+v, want all three gateways", a)
@@ -115,7 +115,7 @@ func TestFollowerWithSlowDiskStaysOutOfISR(t *testing.T) {
 func TestSlowFollowerReplacesLaggingOne(t *testing.T) {
 	site := newManualSite(t)
 	leader := site.gateways[A]
-	leader.opt.Slow = func(n metadata.NodeID) bool { return n == C }
+	leader.opt.SlowFlush = func(n metadata.NodeID) time.Duration { return map[metadata.NodeID]time.Duration{C: time.Second}[n] }
 	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
 	site.replicate(1, A, B, C)
 	for range 3 {

@@ -30,7 +30,7 @@ type StoreStats struct {
 
 	Unreadable []string `json:"unreadable,omitempty"` // the first ranges of records that the disk fails to read, with the error
 
-	FlushSeconds float64 `json:"flush_seconds"` // duration of a recent flush, in the slowest lane; at least 1 while the disk keeps turning slow
+	FlushSeconds float64 `json:"flush_seconds"` // duration of a recent flush, in the slowest lane; at least 0.5 while the disk keeps turning slow
 }
 
 // Loss is a range of acknowledged records that are lost: the disk lost them, no other replica has

@@ -147,6 +147,15 @@ func (t *Table) Exists() bool {
 // on behalf of the site. Briefly after a leader change, two gateways may both report that they lead.
 func (t *Table) Leads() bool { return t.role() == replica.RoleLeader }
 
+// Timeout returns a timeout for something that waits for a write. It is base, plus the time that a commit takes
+// if the site has slow disks.
+func (t *Table) Timeout(base time.Duration) time.Duration {
+	if t.c.Replicas == nil {
+		return base
+	}
+	return base + t.c.Replicas.SlowCommit()
+}
+
 // Usage returns the number of bytes in use and the limit.
 func (t *Table) Usage() (used, max int) {
 	t.mu.Lock()
@@ -314,7 +323,7 @@ func (t *Table) awaitVisible(ctx context.Context, offset int64) {
 	if t.c.Monotonic && t.c.Store.Log(t.id) != nil {
 		timeout = monotonicVisibleTimeout
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, t.Timeout(timeout))
 	defer cancel()
 	_ = t.await(ctx, func(v *values) bool { return v.next > offset })
 }

@@ -70,6 +70,11 @@ func (c *check) checkQuorum() {
 	inactive := func(format string, args ...any) {
 		c.raise(api.GatewayInactive, format, args...).about(c.Gateway.Name).after(api.ElectionGrace)
 	}
+	slow := s.Names(func(m *api.Member) bool {
+		isSlow := m.FlushSeconds > 0 || m.FlushStalls
+		return isSlow && m.Voter && m.State == api.MemberAlive
+	})
+	needsSlowVoter := 2*(s.ReachableVoters()-len(slow)) <= len(s.Quorum.Voters)
 	switch {
 	case s.Behind != "":
 		inactive("The other gateways have a newer version, so upgrade this one: %s.", s.Behind)
@@ -77,6 +82,8 @@ func (c *check) checkQuorum() {
 		inactive("The site's metadata can't be written: %s. Free up space, or replace the disk.", s.Failure)
 	case s.HasNoQuorum() && len(s.OthersAlive(func(m *api.Member) bool { return m.Voter && m.DiskFailed })) > 0:
 		c.raise(api.SiteNoQuorum, "A gateway whose disk has failed can't vote. Stop it before you replace or remove it.").after(api.ElectionGrace)
+	case s.HasNoQuorum() && s.IsMajorityReachable() && needsSlowVoter:
+		c.raise(api.SiteNoQuorum, "An election is in progress, and is waiting for slow flushes on %s.", human.Names(slow)).after(api.ElectionGrace)
 	case s.HasNoQuorum() && s.IsMajorityReachable():
 		inactive("The others are reachable by gossip, but not by TCP. Allow TCP to and from %s, and check advertise in [site].", self.Address)
 	case s.Formed && s.WaitsFor != "":
@@ -93,7 +100,8 @@ func (c *check) checkMember(m *api.Member) {
 	if m.State != api.MemberAlive {
 		return
 	}
-	c.when(m.FlushSeconds > 0, api.DiskFailing, "A flush on %s takes %d s.", m.Name, m.FlushSeconds).about(m.Name).after(diskGrace)
+	shortestFlush := float64(m.FlushSeconds) - 0.5 // gossip rounds it
+	c.when(m.FlushSeconds > 0, api.DiskFailing, "A flush on %s takes at least %.1f s.", m.Name, shortestFlush).about(m.Name).after(diskGrace)
 	if m.Self {
 		return
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
+	"cistern/gossip/base/flushtime"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
@@ -22,7 +23,7 @@ func (c *check) checkStore() {
 	c.when(s.RepackError != "", api.TaskFailed, "Repacking fails, so the disk can hold only a much smaller backlog: %s.", s.RepackError)
 	c.when(c.AuditError != "", api.TaskFailed, "The audit log is incomplete: %s. The regular log has the missing entries.", c.AuditError)
 	c.when(s.WriteBudgetThrottled, api.WriteBudgetExhausted, "The budget is %s a day (%s).", human.Bytes(s.DailyWriteBudget), s.WriteBudgetReason)
-	c.when(c.Site == nil && s.FlushSeconds >= 1, api.DiskFailing, "A flush takes %.0f s.", s.FlushSeconds).after(diskGrace)
+	c.when(c.Site == nil && s.FlushSeconds >= flushtime.Slow.Seconds(), api.DiskFailing, "A flush takes %.1f s.", s.FlushSeconds).after(diskGrace)
 	for _, text := range s.Unreadable {
 		if c.ownsBacklog() {
 			c.raise(api.RecordsUnreadable, "There is a read error in %s. Check its contacts and power, or copy it with ddrescue.", text)

@@ -26,6 +26,7 @@ type Table interface {
 	Get(key string) (value []byte, ok bool)
 	Range(prefix string) iter.Seq2[string, []byte]
 	Write(ctx context.Context, epoch int32, delay time.Duration, changes []table.Change) error
+	Timeout(base time.Duration) time.Duration
 }
 
 // Users provides the gateway's user accounts. It is implemented by *users.Verifier.

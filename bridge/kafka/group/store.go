@@ -138,7 +138,7 @@ func changesSize(changes []table.Change) (n int) {
 // store applies writes in a single table write and sets their errors. If the table is full, it retries each
 // principal's writes separately, so that only the principal that is over quota is affected.
 func (c *Coordinator) store(ctx context.Context, epoch int32, age uint64, writes []*write) {
-	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.table.Timeout(writeTimeout))
 	defer cancel()
 	var err error
 	if changes := c.merge(age, writes); len(changes) > 0 {

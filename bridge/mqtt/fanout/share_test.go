@@ -80,6 +80,8 @@ func (t *testTable) notify() {
 	t.changed = make(chan struct{})
 }
 
+func (s *testSite) Timeout(base time.Duration) time.Duration { return base }
+
 func (s *testSite) Changes(ctx context.Context) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for ctx.Err() == nil {

@@ -29,6 +29,7 @@ type Site interface {
 	Range(prefix string) iter.Seq2[string, []byte]
 	Put(ctx context.Context, key string, value []byte) error // an empty value deletes the key
 	Changes(ctx context.Context) iter.Seq[string]
+	Timeout(base time.Duration) time.Duration // see table.Table.Timeout
 }
 
 const (
@@ -568,7 +569,7 @@ func (s *Share) isDue(e *shareEntry, value []byte) bool {
 }
 
 func (s *Share) put(gateway string, value []byte) bool {
-	ctx, cancel := context.WithTimeout(context.Background(), saveInterval)
+	ctx, cancel := context.WithTimeout(context.Background(), s.f.c.Site.Timeout(saveInterval))
 	defer cancel()
 	err := s.f.c.Site.Put(ctx, s.name+"\x00"+gateway, value)
 	if err != nil {

@@ -283,7 +283,7 @@ func (d *Durable) publishOldWill(ctx context.Context, id string, e *entry) {
 		})
 	}
 	try()
-	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
+	ctx, cancel := context.WithTimeout(ctx, d.c.Table.Timeout(diskTimeout))
 	defer cancel()
 	_ = retry.Await(ctx, stored)
 }

@@ -326,6 +326,9 @@ func (d *Durable) setEntry(id string, e *entry) *client {
 	return cl
 }
 
+// Timeout implements Store.
+func (d *Durable) Timeout(base time.Duration) time.Duration { return d.c.Table.Timeout(base) }
+
 // Seconds implements Store.
 func (d *Durable) Seconds() int64 {
 	d.mu.Lock()

@@ -139,6 +139,9 @@ func (m *Memory) forget(id string, r *memorySession) {
 	}
 }
 
+// Timeout implements Store.
+func (m *Memory) Timeout(base time.Duration) time.Duration { return base }
+
 // Seconds implements Store.
 func (m *Memory) Seconds() int64 { return int64(time.Since(processStart) / time.Second) }
 

@@ -108,7 +108,7 @@ func (d *Durable) newest(ctx context.Context, c *Client) *entry {
 	if c.CleanStart {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
+	ctx, cancel := context.WithTimeout(ctx, d.c.Table.Timeout(diskTimeout))
 	defer cancel()
 	d.c.Table.AwaitInSync(ctx)
 	e, _ := decodeEntry(d.c.Table.Newest(c.Key))
@@ -209,7 +209,7 @@ func (d *Durable) awaitHandover(ctx context.Context, cl *client, handover chan *
 	var e *entry
 	select {
 	case e = <-handover:
-	case <-time.After(handoverTimeout):
+	case <-time.After(d.c.Table.Timeout(handoverTimeout)):
 	case <-ctx.Done():
 	}
 	d.mu.Lock()
@@ -226,10 +226,10 @@ func (d *Durable) awaitHandover(ctx context.Context, cl *client, handover chan *
 // is measured from the start of the stall. If the table has no space, the session lasts only as long as the
 // connection.
 func (d *Durable) awaitNew(ctx context.Context, cl *client, number int) {
-	timeout := diskTimeout
+	timeout := d.c.Table.Timeout(diskTimeout)
 	d.mu.Lock()
 	if !d.stalledAt.IsZero() {
-		timeout = max(0, diskTimeout-time.Since(d.stalledAt))
+		timeout = max(0, timeout-time.Since(d.stalledAt))
 	}
 	d.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, timeout)

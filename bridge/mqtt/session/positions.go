@@ -67,7 +67,7 @@ func (d *Durable) saveClients(ctx context.Context) (idle map[*Client]bool, hasPo
 			numbers[cl] = number
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, d.c.Table.Timeout(writeTimeout))
 	defer cancel()
 	for cl, number := range numbers {
 		_ = d.await(ctx, cl, number) // after an error, the table keeps the previous session

@@ -58,7 +58,7 @@ func (d *Durable) announceNow(ctx context.Context) error {
 	d.mustWriteProcess = false
 	d.processWrittenAt = max(1, p.Clock)
 	d.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, d.c.Table.Timeout(writeTimeout))
 	defer cancel()
 	err := d.c.Table.Put(ctx, processKey(d.process), append([]byte{formatProcess}, encode(&p)...))
 	if known && errors.Is(err, table.ErrFull) {
@@ -189,7 +189,7 @@ func (d *Durable) removeProcesses(processes map[uint32]bool) {
 	for id := range processes {
 		changes = append(changes, table.Change{Key: processKey(id)})
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), writeTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), d.c.Table.Timeout(writeTimeout))
 	defer cancel()
 	d.c.Table.PutAll(ctx, changes)
 }

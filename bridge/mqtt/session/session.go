@@ -221,6 +221,9 @@ type Store interface {
 	// does not fit, which [IsNoSpace] detects.
 	Save(ctx context.Context, key string, state func() *State) error
 
+	// Timeout returns a timeout for Save: base, plus the time that slow disks need.
+	Timeout(base time.Duration) time.Duration
+
 	// Close is called after a connection has closed. It does not wait for the disk. The next Open returns the
 	// session in e.
 	Close(key string, e End)

@@ -17,7 +17,7 @@ func (d *Durable) markStalled() {
 // watchWrite calls markStalled after stallTime, unless the returned function is called first.
 func (d *Durable) watchWrite() (end func()) {
 	done := false
-	timer := time.AfterFunc(stallTime, func() {
+	timer := time.AfterFunc(d.c.Table.Timeout(stallTime), func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		if !done {

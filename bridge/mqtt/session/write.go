@@ -48,7 +48,7 @@ func (d *Durable) queue(cl *client) {
 // write writes changed entries until ctx is canceled. Entries that change during one write are batched into
 // the next.
 func (d *Durable) write(ctx context.Context) {
-	limit := time.AfterFunc(readyTimeout, d.setReady)
+	limit := time.AfterFunc(d.c.Table.Timeout(readyTimeout), d.setReady)
 	defer limit.Stop()
 	if d.c.Table.Exists() {
 		d.mu.Lock()
@@ -66,7 +66,7 @@ func (d *Durable) write(ctx context.Context) {
 
 // flush writes the remaining changes.
 func (d *Durable) flush() {
-	ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), d.c.Table.Timeout(flushTimeout))
 	defer cancel()
 	for ctx.Err() == nil && d.writeNext(ctx) {
 	}
@@ -95,7 +95,7 @@ func (d *Durable) writeNext(ctx context.Context) bool {
 	if len(clients) == 0 {
 		return false
 	}
-	timed, cancel := context.WithTimeout(ctx, writeTimeout)
+	timed, cancel := context.WithTimeout(ctx, d.c.Table.Timeout(writeTimeout))
 	end := d.watchWrite()
 	d.c.Table.PutAll(timed, changes)
 	end()

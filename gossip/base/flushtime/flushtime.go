@@ -1,7 +1,7 @@
 // Package flushtime measures how long a disk takes to flush, and detects disks that are too slow.
 //
 // A healthy SD card takes a few milliseconds, and occasionally a few seconds when it collects garbage. A disk
-// that takes seconds for every flush slows down the whole site.
+// that takes half a second or more for every flush slows down the whole site.
 package flushtime
 
 import (
@@ -9,6 +9,10 @@ import (
 	"sync"
 	"time"
 )
+
+// Slow is the typical flush at which a disk counts as slow. It is the shortest one that rounds to a second, the unit
+// in which gateways report their flushes to each other.
+const Slow = 500 * time.Millisecond
 
 const (
 	minStall    = time.Second      // a flush that takes this long is a stall
@@ -29,12 +33,15 @@ type Meter struct {
 	stalled time.Time              // time of the last stall
 	failed  bool                   // the last flush failed
 
-	turnedSlow time.Time // when the median last rose to minStall
+	turnedSlow time.Time // when the median last rose to Slow
 	relapsed   time.Time // when it last did so for the second time within stallMemory
 }
 
 // Measure runs flush and returns its error. An error counts as a stall.
-func (m *Meter) Measure(flush func() error) error {
+func (m *Meter) Measure(flush func() error) error { return m.MeasureEach(1, flush) }
+
+// MeasureEach is like Measure, for a function that flushes n times.
+func (m *Meter) MeasureEach(n int, flush func() error) error {
 	start := time.Now()
 	m.mu.Lock()
 	if m.running == 0 {
@@ -47,10 +54,10 @@ func (m *Meter) Measure(flush func() error) error {
 	defer m.mu.Unlock()
 	m.running--
 	m.last = time.Now()
-	wasSlow := median(m.took) >= minStall
+	wasSlow := median(m.took) >= Slow
 	copy(m.took[1:], m.took[:])
-	m.took[0] = m.last.Sub(start)
-	if !wasSlow && median(m.took) >= minStall {
+	m.took[0] = m.last.Sub(start) / time.Duration(n)
+	if !wasSlow && median(m.took) >= Slow {
 		if time.Since(m.turnedSlow) < stallMemory {
 			m.relapsed = m.last
 		}
@@ -116,14 +123,14 @@ func (m *Meter) Typical() time.Duration {
 	return median(took)
 }
 
-// Damped is like Typical, but stays at a second or more for a disk that keeps turning slow, until that has not
+// Damped is like Typical, but stays at Slow or more for a disk that keeps turning slow, until that has not
 // happened for two minutes. Leadership follows this value, and would otherwise move every few flushes.
 func (m *Meter) Damped() time.Duration {
 	typical := m.Typical()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if time.Since(m.relapsed) < stallMemory {
-		return max(typical, minStall)
+		return max(typical, Slow)
 	}
 	return typical
 }
