@@ -60,7 +60,7 @@ type node struct {
 	returned   chan struct{} // closed when Run has returned
 	done       chan struct{} // closed when all goroutines have exited
 	err        error         // Run's result; valid once Run has returned
-	flush      atomic.Int64  // duration of a flush, in ns
+	flush      atomic.Int64  // duration of a write, which is two flushes, in ns
 }
 
 func newSite(t testing.TB, expect int) *site {
@@ -175,13 +175,16 @@ func (n *node) run(c Config) {
 	s.nodes[name] = n
 }
 
-// announce publishes the site ID and FlushStalls to gossip as often as the agent does. BenchmarkIdle includes
+// announce publishes the site ID and the state of the disk to gossip as often as the agent does. BenchmarkIdle includes
 // its wakeups in the measurement.
 func (n *node) announce(ctx context.Context, q *Quorum) {
-	for site, stalls := "", false; ctx.Err() == nil; _ = retry.Sleep(ctx, retry.UntilNext(250*time.Millisecond)) {
-		if q.Site() != site || q.FlushStalls() != stalls {
-			site, stalls = q.Site(), q.FlushStalls()
-			n.site.set(n.name, func(m *gossip.Member) { m.Meta.SiteID, m.Meta.FlushStalls = site, stalls })
+	for last := (gossip.Meta{}); ctx.Err() == nil; _ = retry.Sleep(ctx, retry.UntilNext(250*time.Millisecond)) {
+		now := gossip.Meta{SiteID: q.Site(), FlushStalls: q.FlushStalls(), FlushSeconds: int(q.FlushTime().Round(time.Second).Seconds())}
+		if now != last {
+			last = now
+			n.site.set(n.name, func(m *gossip.Member) {
+				m.Meta.SiteID, m.Meta.FlushStalls, m.Meta.FlushSeconds = now.SiteID, now.FlushStalls, now.FlushSeconds
+			})
 		}
 	}
 }
@@ -189,10 +192,8 @@ func (n *node) announce(ctx context.Context, q *Quorum) {
 // register registers the gateway, as the agent does at startup.
 func (n *node) register(ctx context.Context) {
 	for ctx.Err() == nil {
-		once, cancel := context.WithTimeout(ctx, 5*time.Second)
-		r, err := n.q.Propose(once, metadata.Change{Register: &metadata.Register{Name: n.name, Address: n.addr,
+		r, err := n.q.Propose(ctx, metadata.Change{Register: &metadata.Register{Name: n.name, Address: n.addr,
 			StoreID: n.name, StoreIncarnation: uint64(time.Now().UnixNano())}})
-		cancel()
 		if errors.Is(err, ErrStopped) {
 			return
 		}
@@ -285,7 +286,11 @@ func (s *site) formed(names ...string) {
 // propose proposes a change through a gateway and fails the test if it does not succeed.
 func (s *site) propose(via string, c metadata.Change) metadata.Result {
 	s.t.Helper()
-	r, err := s.nodes[via].q.Propose(await.Context(s.t), c)
+	ctx := await.Context(s.t)
+	r, err := s.nodes[via].q.Propose(ctx, c)
+	for errors.Is(err, ErrNoLeader) && ctx.Err() == nil {
+		r, err = s.nodes[via].q.Propose(ctx, c)
+	}
 	if err == nil {
 		err = r.Err()
 	}

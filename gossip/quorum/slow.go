@@ -35,9 +35,9 @@ const (
 )
 
 // adaptTimeouts extends the election timeout, so that no election ends before its votes can arrive. It adds the time that
-// the fastest majority needs for a connection, a vote and their flushes. Short round trips and healthy disks have no effect.
+// the fastest majority needs for a connection, a vote and their flushes. Short round trips have no effect.
 //
-// Gossip reports only disks that count as slow. For those that are almost slow, it also extends the timeout while most
+// Gossip reports only disks that count as slow, and an idle disk is not measured. So it also extends the timeout while most
 // voters are up, but elect no leader.
 func (k *Keeper) adaptTimeouts(members []gossip.Member) {
 	q := k.Quorum
@@ -64,7 +64,8 @@ func (k *Keeper) adaptTimeouts(members []gossip.Member) {
 	slices.Sort(flushes)
 	distance := (4 * trips[len(voters)/2]).Truncate(q.c.Profile.Election)
 	q.distance.Store(int64(distance))
-	extra := distance + electionFlushes*min(flushes[len(voters)/2], maxElectionFlush)
+	flush := max(flushes[len(voters)/2], q.FlushTime())
+	extra := distance + electionFlushes*min(flush, maxElectionFlush)
 	if k.isElectionOverdue() {
 		extra += q.c.Profile.Overdue
 	}

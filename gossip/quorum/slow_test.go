@@ -2,6 +2,9 @@ package quorum
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -79,17 +82,130 @@ func TestSlowDiskIsBetterThanFailedOne(t *testing.T) {
 	}
 }
 
-// The three writes of a vote take longer than the usual election timeout.
+// slowFlushes range from a disk that nobody notices to one that is about to count as stuck.
+var slowFlushes = []time.Duration{60 * time.Millisecond, 200 * time.Millisecond, 450 * time.Millisecond, 500 * time.Millisecond,
+	time.Second, 1400 * time.Millisecond, 3 * time.Second, 8 * time.Second}
+
+// setFlush makes each flush of the named gateways take the given time, until the test ends.
+func (s *site) setFlush(flush time.Duration, names ...string) {
+	for _, name := range names {
+		s.nodes[name].flush.Store(int64(2 * flush))
+	}
+	s.t.Cleanup(func() { // raft would never complete the futures that are pending at its shutdown
+		for _, name := range names {
+			s.nodes[name].flush.Store(0)
+		}
+		time.Sleep(4 * flush)
+	})
+}
+
+// expectChange fails the test unless a change through the named gateway succeeds within the time of that many flushes,
+// and a few seconds more. A change whose outcome is unknown does not count.
+func (s *site) expectChange(via string, flushes int, flush time.Duration) {
+	s.t.Helper()
+	began := time.Now()
+	limit := time.Duration(flushes)*flush + 15*time.Second
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	defer cancel()
+	for n := 0; ctx.Err() == nil; n++ {
+		if r, err := s.nodes[via].q.Propose(ctx, putStream(fmt.Sprint("s", n))); err == nil && r.Err() == nil {
+			s.t.Logf("a change succeeded after %s", time.Since(began))
+			return
+		}
+	}
+	s.t.Fatalf("no change succeeded within %s: %+v", limit, s.nodes[via].q.Status())
+}
+
+// However slow the survivors' disks are, they replace a dead leader within a number of flushes.
 func TestSlowDisksElectLeader(t *testing.T) {
+	for _, flush := range slowFlushes {
+		for name, test := range map[string]struct {
+			names []string
+			slow  []int // among the survivors
+		}{
+			"both":          {[]string{"a", "b", "c"}, []int{0, 1}},
+			"the first":     {[]string{"a", "b", "c"}, []int{0}},
+			"the second":    {[]string{"a", "b", "c"}, []int{1}},
+			"four of five":  {[]string{"a", "b", "c", "d", "e"}, []int{0, 1, 2, 3}},
+			"three of five": {[]string{"a", "b", "c", "d", "e"}, []int{1, 2, 3}},
+		} {
+			t.Run(fmt.Sprint(flush, " on ", name), func(t *testing.T) {
+				inBubble(t, func(t *testing.T) {
+					s := newFormedSite(t, test.names...)
+					first := s.leader()
+					survivors := s.others(first)
+					slices.Sort(survivors)
+					for _, i := range test.slow {
+						s.setFlush(flush, survivors[i])
+					}
+					s.nodes[first].crash()
+					s.set(first, func(m *gossip.Member) { m.State = gossip.Dead })
+					s.expectChange(survivors[0], 80, flush)
+				})
+			})
+		}
+	}
+}
+
+// Two survivors that suspect the leader at once need a single election, although neither hears of the other's for seconds.
+func TestSlowCandidatesDoNotSplitTheVote(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newFormedSite(t, "a", "b", "c")
+		first, term := s.leader(), s.term()
+		s.setFlush(time.Second, s.others(first)...)
+		s.nodes[first].crash()
+		s.set(first, func(m *gossip.Member) { m.State = gossip.Dead })
+		s.leader(s.others(first)...)
+		if got := s.term() - term; got != 1 {
+			t.Errorf("%d elections, want 1", got)
+		}
+	})
+}
+
+// A change that was forwarded to a leader whose disk hangs ends when that leader is replaced, and not only after diskTimeout.
+func TestForwardedChangeEndsWithItsLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a", "b", "c")
 		first := s.leader()
-		for _, name := range s.others(first) {
-			s.nodes[name].flush.Store(int64(600 * time.Millisecond))
+		s.setFlush(stuckFlush, first)
+		began := time.Now()
+		_, err := s.nodes[s.others(first)[0]].q.Propose(t.Context(), putStream("lost"))
+		if took := time.Since(began); !errors.Is(err, ErrUnknownOutcome) || took > 3*time.Second {
+			t.Errorf("got %v after %s, want an unknown outcome within 3s", err, took)
 		}
-		s.nodes[first].crash()
-		s.leader(s.others(first)...)
 	})
+}
+
+// The store relies on the order in which raft writes a vote: see SetUint64.
+func TestVoteIsStoredWithItsTerm(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newFormedSite(t, "a", "b", "c")
+		first := s.leader()
+		s.nodes[first].crash()
+		second := s.leader(s.others(first)...)
+		for _, name := range s.others(first) {
+			store := s.nodes[name].q.store
+			term, termErr := store.GetUint64(keyLastVoteTerm)
+			candidate, err := store.Get(keyVote)
+			if got, _ := splitPeer(string(candidate)); got != second || term != s.term() {
+				t.Errorf("%s has a vote for %q in term %d (%v, %v), want %s in %d", name, got, term, err, termErr, second, s.term())
+			}
+		}
+	})
+}
+
+// A registration that took longer than RegisterWithin is not fenced before gossip has shown it.
+func TestLateRegistrationIsNotFenced(t *testing.T) {
+	k := &Keeper{unregistered: map[string]mismatch{}}
+	start := time.Now()
+	restarted := gossip.Member{State: gossip.Alive}
+	k.unregisteredFor(start, &metadata.Member{Name: "a", Incarnation: 1}, restarted)
+	if got := k.unregisteredFor(start.Add(time.Minute), &metadata.Member{Name: "a", Incarnation: 1}, restarted); got != time.Minute {
+		t.Errorf("before the registration: unregistered for %s, want 1m", got)
+	}
+	if got := k.unregisteredFor(start.Add(time.Minute), &metadata.Member{Name: "a", Incarnation: 2}, restarted); got != 0 {
+		t.Errorf("after the registration: unregistered for %s, want 0", got)
+	}
 }
 
 // A candidate hears the leader's last heartbeat while it writes its term. Its log is too short to win, and the other

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -108,6 +109,50 @@ func TestFollowerWithSlowDiskStaysOutOfISR(t *testing.T) {
 	site.handleEffects(A, site.gateways[A].Tick(site.now))
 	if a := site.gateways[A].requestedISR; a == nil || len(a.ISR) != 3 {
 		t.Errorf("when C's disk is fast again, A requests %+v, want all three gateways", a)
+	}
+}
+
+// A slow follower is kept out only for the sake of faster ones, and never for good from a table.
+func TestSlowFollowerJoinsISR(t *testing.T) {
+	for name, test := range map[string]struct {
+		flushes map[metadata.NodeID]time.Duration
+		stream  string
+		want    bool
+	}{
+		"all disks are slow":       {map[metadata.NodeID]time.Duration{A: time.Second, B: time.Second, C: 2 * time.Second}, "s", true},
+		"another follower is slow": {map[metadata.NodeID]time.Duration{B: time.Second, C: time.Second}, "s", true},
+		"it is far slower":         {map[metadata.NodeID]time.Duration{A: time.Second, B: time.Second, C: 5 * time.Second}, "s", false},
+		"it needs a current table": {map[metadata.NodeID]time.Duration{C: 5 * time.Second}, metadata.TablePrefix + "s", true},
+	} {
+		site := newManualSite(t)
+		leader := site.gateways[A]
+		leader.opt.SlowFlush = func(n metadata.NodeID) time.Duration { return test.flushes[n] }
+		site.elect(A, []metadata.NodeID{A, B}, allGateways...)
+		leader.id.Stream = test.stream
+		site.replicate(1, A, B, C)
+		if got := leader.requestedISR != nil; got != test.want {
+			t.Errorf("%s: the leader requests %+v, want a request: %t", name, leader.requestedISR, test.want)
+		}
+		if got := leader.isExcludedFromISR(site.now, C); metadata.IsTable(test.stream) && !got {
+			t.Errorf("%s: it may rejoin at once, and delay every write", name)
+		}
+	}
+}
+
+// A follower does not lag while it flushes as fast as its leader.
+func TestSlowLeaderWaitsForSlowFollower(t *testing.T) {
+	site := newManualSite(t)
+	leader := site.gateways[A]
+	leader.opt.SlowFlush = func(metadata.NodeID) time.Duration { return 3 * time.Second }
+	site.elect(A, allGateways, allGateways...)
+	site.replicate(1, A, B, C)
+	for elapsed := time.Second; elapsed <= 10*time.Second; elapsed += time.Second {
+		site.now += time.Second
+		site.replicate(1, A, B)
+		site.handleEffects(A, leader.Tick(site.now))
+		if got, want := leader.requestedISR != nil, elapsed > leader.opt.MaxReplicaLag+6*time.Second; got != want {
+			t.Fatalf("after %s the leader requests %+v, want a request: %t", elapsed, leader.requestedISR, want)
+		}
 	}
 }
 

@@ -47,21 +47,22 @@ type Site struct {
 	lasting  []api.Code // warnings whose cause the test does not remove
 
 	// Options
-	toml           string // for every gateway, before its [site] section
-	siteTOML       string // appended to every [site] section
-	noiseBytes     int    // random text in each message; it compresses poorly, so it fills a disk despite repacking
-	internalTOML   string // for the [internal] section
-	uplinkTOML     string // for the uplink
-	standalone     bool   // the gateway has no [site] section
-	data           string // the data directory of the first gateway; if "", a temporary one
-	separateUplink bool   // with an UplinkHost
-	noUplink       string // name of a gateway without an uplink
-	noUpstream     bool   // no gateway has an uplink
-	noReports      bool   // status.report is 0
-	joinEarlier    bool   // site.join has only gateways with a lower number
-	listensOnAll   bool   // the MQTT listener is on all addresses
-	rebalanceAfter string // if "", 10s
-	beforeStart    func() // if not nil, it is called once the network exists
+	toml           string        // for every gateway, before its [site] section
+	siteTOML       string        // appended to every [site] section
+	noiseBytes     int           // random text in each message; it compresses poorly, so it fills a disk despite repacking
+	internalTOML   string        // for the [internal] section
+	uplinkTOML     string        // for the uplink
+	standalone     bool          // the gateway has no [site] section
+	data           string        // the data directory of the first gateway; if "", a temporary one
+	separateUplink bool          // with an UplinkHost
+	noUplink       string        // name of a gateway without an uplink
+	noUpstream     bool          // no gateway has an uplink
+	noReports      bool          // status.report is 0
+	joinEarlier    bool          // site.join has only gateways with a lower number
+	listensOnAll   bool          // the MQTT listener is on all addresses
+	rebalanceAfter string        // if "", 10s
+	flush          time.Duration // added to each flush of every gateway
+	beforeStart    func()        // if not nil, it is called once the network exists
 }
 
 // start starts a site of n gateways with the options in s. It returns when all replicas
@@ -190,6 +191,10 @@ bootstrap_expect = %d
 		return nil, err
 	}
 	g.CommandPrefix = h.commandPrefix()
+	if s.flush > 0 { // with -D, strace execs the gateway and traces it from a child
+		g.CommandPrefix = append(g.CommandPrefix, "strace", "-D", "-f", "--seccomp-bpf", "-qq", "-o", os.DevNull, "-e", "trace=fsync,fdatasync",
+			"-e", fmt.Sprint("inject=fsync,fdatasync:delay_enter=", s.flush.Microseconds()))
+	}
 	s.Gateways = append(s.Gateways, g)
 	s.Site.Gateways = append(s.Site.Gateways, g.Gateway)
 	return g, nil
