@@ -34,7 +34,7 @@ type Disk uint8
 const (
 	DiskHealthy  Disk = iota
 	DiskStalling      // within the last few minutes it was full, or a flush failed or took seconds
-	DiskSlow          // its flushes take seconds
+	DiskSlow          // its flushes take half a second or more
 	DiskFailing       // its flushes fail or hang
 )
 
