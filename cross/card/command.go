@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -223,6 +224,21 @@ func (c *command) updateBrokers() error {
 	return c.site.setBrokers(c.brokers)
 }
 
+// checkAddress returns an error if another card of the site has the same static address.
+func (c *command) checkAddress(conf *config.Config) error {
+	own, err := netip.ParsePrefix(conf.Machine.Address)
+	if err != nil {
+		return nil // DHCP
+	}
+	for _, name := range c.otherGateways() {
+		other, _, _ := c.site.load(name) // an error shows when that card is made
+		if theirs, _ := netip.ParsePrefix(other.Machine.Address); theirs.Addr() == own.Addr() {
+			return fmt.Errorf("%s has the address %s too: change it in %s or %s", name, own.Addr(), c.site.overlay(c.name), c.site.overlay(name))
+		}
+	}
+	return nil
+}
+
 // checkConfig checks the gateway's config, prints its warnings, and opens the CA if the card needs a certificate.
 func (c *command) checkConfig() (config.Config, error) {
 	conf, files, err := c.site.load(c.name)
@@ -235,7 +251,7 @@ func (c *command) checkConfig() (config.Config, error) {
 	withoutVIP := conf
 	withoutVIP.Site.Address = "" // the check would look for its network on this computer
 	warnings, err := check.Config(withoutVIP)
-	if err := cmp.Or(err, checkHostNames(&conf)); err != nil {
+	if err := cmp.Or(err, checkHostNames(&conf), c.checkAddress(&conf)); err != nil {
 		return conf, fmt.Errorf("%s: %w", c.site.dir, err)
 	}
 	for _, w := range warnings {

@@ -388,6 +388,21 @@ func TestPrintedCommandsFollowTheConfig(t *testing.T) {
 	expect(t, w.run("pi", true, drive), `-h 10\.0\.0\.5 -p 1883 -u USER -P PASSWORD `, `https://10\.0\.0\.5:8443`)
 }
 
+func TestStaticAddressesDiffer(t *testing.T) {
+	w := newWorkstation(t)
+	first, second := flash(t, "hostname: a"), flash(t, "hostname: b")
+	w.run("a", true, first, kafka)
+	w.run("b", false, second)
+	overlay := func(name, address string) map[string]string {
+		return map[string]string{"gateways/" + name + ".toml": "[machine]\nhostname = \"" + name + "\"\naddress = '" + address + "'\n"}
+	}
+	writeFiles(t, w.site, overlay("a", "10.0.0.5/24"))
+	writeFiles(t, w.site, overlay("b", "10.0.0.5/16"))
+	w.reject("a has the address 10.0.0.5 too", second)
+	writeFiles(t, w.site, overlay("b", "10.0.0.6/24"))
+	w.run("b", false, second)
+}
+
 // Imager 1 leaves the image's user-data, which has only comments.
 func TestCardFromImager1(t *testing.T) {
 	w := newWorkstation(t)
