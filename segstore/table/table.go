@@ -150,8 +150,11 @@ func (t *Table) Leads() bool { return t.role() == replica.RoleLeader }
 // Timeout returns a timeout for something that waits for a write. It is base, plus the time that a commit takes
 // if the site has slow disks.
 func (t *Table) Timeout(base time.Duration) time.Duration {
-	if t.c.Replicas == nil {
+	switch {
+	case t.c.Replicas == nil:
 		return base
+	case !t.Exists(): // the write first changes the metadata, and creates a log on each gateway
+		return base + 3*t.c.Replicas.SlowCommit()
 	}
 	return base + t.c.Replicas.SlowCommit()
 }
