@@ -271,3 +271,13 @@ func appendRecord(t *testing.T, records *ingest.Accumulator) {
 		t.Fatal(err)
 	}
 }
+
+// Every write outlasts the timeout for fast disks.
+func TestGroupWorksOnSlowDisks(t *testing.T) {
+	run(t, 3, table.Config{}, func(t *testing.T, s *testSite) {
+		c := newConsumer(t, s.coordinator(), "g")
+		s.SlowDown(4 * time.Second)
+		joinAll(t, c)
+		want(t, c.commit("s", 0, 7), nil, "the commit")
+	})
+}

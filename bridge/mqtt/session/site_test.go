@@ -335,3 +335,20 @@ func TestSessionMoves(t *testing.T) {
 		}
 	})
 }
+
+// Every flush outlasts the timeouts for fast disks. A session is still saved, and handed over with its latest state.
+func TestSessionMovesOnSlowDisks(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		s.SlowDown(3 * time.Second)
+		d := s.device("valve", 3600)
+		d.connect(s.stores[0])
+		d.subscribe("valve/set")
+		time.Sleep(time.Minute)
+		d.setReceived(1, 2)
+		found := d.connect(s.stores[1])
+		wantSession(t, found, 1, 2)
+		if found.Interrupted {
+			t.Error("the session was resumed before its previous gateway had handed it over")
+		}
+	})
+}

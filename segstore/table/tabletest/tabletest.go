@@ -8,6 +8,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -27,6 +28,7 @@ type Site struct {
 
 	t      testing.TB
 	config table.Config
+	flush  atomic.Int64 // see SlowDown
 
 	mu    sync.Mutex
 	image *metadata.Image
@@ -74,6 +76,16 @@ func (s *Site) Close() {
 
 // IsOn reports whether the gateway is running.
 func (g *Gateway) IsOn() bool { return g.stop != nil }
+
+// SlowDown makes each flush of every gateway take the given time, as if gossip had reported it.
+func (s *Site) SlowDown(flush time.Duration) {
+	s.flush.Store(int64(flush))
+	for _, g := range s.Gateways {
+		g.Delays.SetFlush(flush)
+	}
+}
+
+func (s *Site) slowFlush(metadata.NodeID) time.Duration { return time.Duration(s.flush.Load()) }
 
 // Partition returns the ID of the table's partition.
 func (s *Site) Partition() metadata.PartitionID {
@@ -132,7 +144,7 @@ func (s *Site) Start(g *Gateway) {
 	g.Store, err = segstore.Open(segstore.Config{Dir: "store", FS: g.Delays, SegmentBytes: segstore.MinSegmentBytes, MaxBytes: 1000 * segstore.MinSegmentBytes})
 	must(err)
 	p := &peers{s, g}
-	g.Replicas = replica.NewManager(replica.Config{Store: g.Store, Peers: p, Controller: p, MinInsync: controller.MinInsync})
+	g.Replicas = replica.NewManager(replica.Config{Store: g.Store, Peers: p, Controller: p, MinInsync: controller.MinInsync, SlowFlush: s.slowFlush})
 	f := forward.New(forward.Config{Leader: g.Replicas, Image: g.Replicas.Image, Changed: g.Replicas.Watch, MinInsync: controller.MinInsync})
 	records := ingest.New(ingest.Config{Store: g.Store, Journal: f})
 	c := s.config
