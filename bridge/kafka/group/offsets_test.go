@@ -276,7 +276,7 @@ func appendRecord(t *testing.T, records *ingest.Accumulator) {
 func TestGroupWorksOnSlowDisks(t *testing.T) {
 	run(t, 3, table.Config{}, func(t *testing.T, s *testSite) {
 		c := newConsumer(t, s.coordinator(), "g")
-		s.SlowDown(4 * time.Second)
+		s.SlowDown(6 * time.Second)
 		joinAll(t, c)
 		want(t, c.commit("s", 0, 7), nil, "the commit")
 	})
