@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/netip"
 	"sync"
@@ -39,6 +40,10 @@ func (l *limitedConn) Read(b []byte) (int, error) {
 	l.remaining -= n
 	if n > 0 {
 		l.responded.Store(true)
+	}
+	if errors.Is(err, io.EOF) && !l.responded.Load() {
+		// Probe connects and sends nothing. After a plain EOF, memberlist would report that as the wrong protocolLabel.
+		return 0, io.ErrUnexpectedEOF
 	}
 	return n, err
 }

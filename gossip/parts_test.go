@@ -297,6 +297,24 @@ func TestIncompatibleVersion(t *testing.T) {
 	})
 }
 
+// Probe connects to the gossip port, and hangs up without a word. That is no sign of another version.
+func TestProbeIsNoIncompatibleVersion(t *testing.T) {
+	inBubble(t, func(t *testing.T, n *memoryNetwork) {
+		k, logged := newKey(t), &logRecorder{lines: make(chan string, maxQueuedLines)}
+		a := n.start(t, Config{Name: "a", Key: k, Logger: slog.New(logged)})
+		b := n.start(t, Config{Name: "b", Key: k, Join: []string{a.Addr()}})
+		if b.portsClosed(await.Context(t), b.seesState("a", Alive)) {
+			t.Fatal("the ports of a are closed")
+		}
+		time.Sleep(time.Second)
+		for len(logged.lines) > 0 {
+			if line := <-logged.lines; strings.HasPrefix(line, "WARN") {
+				t.Errorf("a logged %q, want no warning", line)
+			}
+		}
+	})
+}
+
 // Unauthenticated data changes nothing, and members can still join.
 func TestUnauthenticatedData(t *testing.T) {
 	t.Parallel()
