@@ -29,8 +29,9 @@
 // A member is Suspect if this gateway's last attempt to contact it directly failed. As long as other gateways
 // can reach the member, it stays Suspect here and does not become Dead.
 //
-// A member is Dead if any gateway has declared it dead, even if it was never Suspect here. It has Left if it
-// announced its departure before it stopped. A member can return to Alive from any state.
+// A member is Dead if any gateway has declared it dead and this one can't reach it either (confirm.go), even if it
+// was never Suspect here. It has Left if it announced its departure before it stopped. A member can return to Alive
+// from any state.
 //
 // Members may be on high-latency links or behind a firewall that drops UDP; see paths.go.
 //

@@ -32,7 +32,7 @@ func (e events) NotifyUpdate(n *memberlist.Node) {
 // apart by the member's Meta.
 func (e events) NotifyLeave(n *memberlist.Node) {
 	if n.Name != e.m.roster.self {
-		e.m.roster.markAbsent(n.Name)
+		e.m.roster.reportDeath(n.Name)
 	}
 }
 

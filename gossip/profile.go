@@ -13,7 +13,7 @@ import (
 //
 // All gateways declare an unresponsive member dead after about
 //
-//	ProbeInterval + SuspicionMult × max(1, log10 n) × ProbeInterval
+//	ProbeInterval + SuspicionMult × max(1, log10 n) × ProbeInterval + ProbeTimeout
 //
 // if other members confirm the suspicion. If none do, the second term grows by a factor of up to
 // SuspicionMaxMult.

@@ -24,16 +24,19 @@ const (
 // roster holds the latest state of every member. memberlist calls its methods while holding its own lock, so
 // they never block on anything but the roster's mutex.
 type roster struct {
-	self string
+	self     string
+	reported chan struct{} // capacity 1; signaled when reports has a new entry
 
 	mu        sync.Mutex
 	members   map[string]*Member
+	reports   map[string]*deathReport // those that are neither confirmed nor refuted yet
 	conflicts map[string]Conflict
 	watchers  retry.Watchers
 }
 
 func newRoster(self Member) *roster {
-	return &roster{self: self.Name, members: map[string]*Member{self.Name: &self}, conflicts: map[string]Conflict{}}
+	return &roster{self: self.Name, reported: make(chan struct{}, 1), members: map[string]*Member{self.Name: &self},
+		reports: map[string]*deathReport{}, conflicts: map[string]Conflict{}}
 }
 
 // checkCapacity returns an error if admitting the named gateway would exceed the member limit.
@@ -64,6 +67,7 @@ func (r *roster) markAlive(name, addr string, meta Meta) {
 		m = &Member{Name: name, State: Left}
 		r.members[name] = m
 	}
+	delete(r.reports, name)
 	m.Addr = addr
 	if meta.Leaving && !m.Meta.Leaving {
 		m.Since = time.Now() // it counts as down from now on, not since its start
@@ -74,14 +78,54 @@ func (r *roster) markAlive(name, addr string, meta Meta) {
 	r.watchers.Wake()
 }
 
+// reportDeath records that memberlist considers a member dead. If the member announced its departure, it has left.
+// Otherwise it keeps its state until confirmDeath.
+func (r *roster) reportDeath(name string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch m := r.members[name]; {
+	case m == nil:
+	case m.Meta.Leaving:
+		r.setAbsent(m)
+	default:
+		r.reports[name] = &deathReport{member: *m}
+		retry.Wake(r.reported)
+	}
+}
+
+// takeReports returns the reports that it has not returned before.
+func (r *roster) takeReports() (fresh []*deathReport) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, report := range r.reports {
+		if !report.isChecking {
+			report.isChecking = true
+			fresh = append(fresh, report)
+		}
+	}
+	return fresh
+}
+
+// confirmDeath marks a member as dead, unless it has refuted the report.
+func (r *roster) confirmDeath(report *deathReport) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if name := report.member.Name; r.reports[name] == report {
+		r.setAbsent(r.members[name])
+	}
+}
+
 // markAbsent records that a member is dead, or that it has left if it announced its departure.
 func (r *roster) markAbsent(name string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	m := r.members[name]
-	if m == nil {
-		return
+	if m := r.members[name]; m != nil {
+		r.setAbsent(m)
 	}
+}
+
+func (r *roster) setAbsent(m *Member) {
+	delete(r.reports, m.Name)
 	to := Dead
 	if m.Meta.Leaving {
 		to = Left
@@ -132,6 +176,7 @@ func (r *roster) forgetOldest() {
 	}
 	if absent > maxAbsent {
 		delete(r.members, oldest.Name)
+		delete(r.reports, oldest.Name)
 	}
 }
 

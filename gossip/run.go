@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"net"
 	"sync"
 	"time"
 
@@ -45,6 +44,7 @@ func (m *Membership) Run(ctx context.Context) error {
 	wg.Go(func() { m.joinLoop(ctx, list) })
 	wg.Go(func() { m.joinRestarted(ctx, list) })
 	wg.Go(func() { m.transport.paths.exchangeLoop(ctx, list) })
+	wg.Go(func() { m.confirmLoop(ctx, list) })
 	wg.Go(func() { m.publishLoop(ctx, list) })
 	wg.Go(func() { m.spreadLoop(ctx, list) })
 	wg.Go(func() { m.idleLoop(ctx, list) })
@@ -114,9 +114,7 @@ func (m *Membership) probeSome(list *memberlist.Memberlist) {
 	rand.Shuffle(len(others), func(i, k int) { others[i], others[k] = others[k], others[i] })
 	var probes sync.WaitGroup
 	for _, x := range others[:min(len(others), m.config.Profile.GossipNodes)] {
-		if at, err := net.ResolveUDPAddr("udp", x.Addr); err == nil {
-			probes.Go(func() { _, _ = list.Ping(x.Name, at) })
-		}
+		probes.Go(func() { _ = ping(list, x) })
 	}
 	probes.Wait()
 }
