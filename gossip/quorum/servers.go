@@ -136,7 +136,7 @@ type view struct {
 
 // steps returns the possible next changes, most important first. reconcileServers makes one at a time.
 func (v *view) steps() []step {
-	return slices.Concat(v.removals(), v.moves(), v.additions(), v.voterChanges())
+	return slices.Concat(v.replacements(), v.removals(), v.moves(), v.additions(), v.voterChanges())
 }
 
 func (v *view) member(name string) (gossip.Member, bool) {
@@ -208,54 +208,79 @@ func (v *view) additions() (list []step) {
 	return list
 }
 
-// voterChanges returns the promotions and demotions that bring the number of voters to votersFor(servers). A
-// dead voter is replaced by a gateway that is present.
-func (v *view) voterChanges() (list []step) {
-	var voters, dead, spare []Server
+// roles returns the voters, those of them that are gone, and the gateways that could become voters.
+func (v *view) roles() (voters, gone, spare []Server) {
 	for _, s := range v.servers {
-		m, ok := v.member(s.Name)
 		switch {
 		case s.Voter && v.isGone(s.Name):
 			voters = append(voters, s)
-			dead = append(dead, s)
+			gone = append(gone, s)
 		case s.Voter:
 			voters = append(voters, s)
-		case ok && present(m):
+		case v.isPresent(s.Name) && !v.removed(s.Name):
 			spare = append(spare, s)
 		}
 	}
-	want := votersFor(len(v.servers))
-	switch {
-	case len(voters) > want:
-		return []step{{demote, v.voterToDemote(voters, dead)}}
-	case len(voters) == 1 && len(spare) == 1: // two voters would each be a single point of failure
-	case len(voters) < want && len(spare) > 0:
-		for _, s := range spare {
-			list = append(list, step{promote, s})
-		}
-	case len(dead) > 0 && len(spare) > 0,
-		// There is no replacement, but fewer voters make for a smaller majority: 2 of 3 instead of 3 of 5.
-		len(voters) == 4 && len(dead) > 0, len(voters) == 5 && len(dead) > 1:
-		return []step{{demote, dead[0]}}
+	return voters, gone, spare
+}
+
+// replacements returns the promotions that replace a voter that is gone. They come before its demotion or removal,
+// because any three of four voters are a majority, whereas two voters can't lose either one.
+func (v *view) replacements() []step {
+	voters, gone, spare := v.roles()
+	if len(gone) == 0 || len(voters) != votersFor(len(v.servers)) {
+		return nil
+	}
+	return promotions(spare)
+}
+
+func promotions(spare []Server) (list []step) {
+	for _, s := range spare {
+		list = append(list, step{promote, s})
 	}
 	return list
 }
 
-// isGone reports whether a server is dead and not expected back soon. A server that is not a member may have
-// been removed even though gossip never showed its registration.
+// voterChanges returns the promotions and demotions that bring the number of voters to votersFor(servers).
+func (v *view) voterChanges() []step {
+	voters, gone, spare := v.roles()
+	want := votersFor(len(v.servers))
+	switch {
+	case len(voters) > want:
+		return []step{{demote, v.voterToDemote(voters, gone)}}
+	case len(voters) == 1 && len(spare) == 1: // two voters would each be a single point of failure
+	case len(voters) < want && len(spare) > 0:
+		return promotions(spare)
+	case len(voters) == 4 && len(gone) > 0, len(voters) == 5 && len(gone) > 1:
+		// There is no replacement, but fewer voters make for a smaller majority: 2 of 3 instead of 3 of 5.
+		return []step{{demote, gone[0]}}
+	}
+	return nil
+}
+
+func (v *view) isPresent(name string) bool {
+	m, ok := v.member(name)
+	return ok && present(m)
+}
+
+// isGone reports whether a server was removed, or is dead and not expected back soon. A server that is not a member may
+// have been removed even though gossip never showed its registration.
 func (v *view) isGone(name string) bool {
 	_, isMember := v.img.Member(name)
 	dead := v.deadFor(name)
 	isOverdue := dead > v.replaceAfter
-	mayBeRemoved := dead > 0 && !isMember
+	mayBeRemoved := v.removed(name) || (dead > 0 && !isMember)
 	return name != v.self && (isOverdue || mayBeRemoved)
 }
 
-// voterToDemote returns the voter to demote: a dead one if there is any, or else the last one other than this
-// gateway.
-func (v *view) voterToDemote(voters, dead []Server) Server {
-	if len(dead) > 0 {
-		return dead[0]
+// voterToDemote returns the voter to demote: one that is gone, or else one that is down, or else the last one other
+// than this gateway.
+func (v *view) voterToDemote(voters, gone []Server) Server {
+	if len(gone) > 0 {
+		return gone[0]
+	}
+	if i := slices.IndexFunc(voters, func(s Server) bool { return s.Name != v.self && !v.isPresent(s.Name) }); i >= 0 {
+		return voters[i]
 	}
 	last := voters[len(voters)-1]
 	if last.Name == v.self {

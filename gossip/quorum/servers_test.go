@@ -82,7 +82,15 @@ func TestServerSteps(t *testing.T) {
 		{"a fourth gateway", "av bv cv d", ""},
 		{"a fifth gateway", "av bv cv d e", "promote d, promote e"},
 		{"a sixth gateway", "av bv cv dv ev f", ""},
-		{"a dead voter is replaced", "av bv cv- d", "demote c"},
+		{"a dead voter is replaced", "av bv cv- d", "promote d"},
+		{"its replacement votes", "av bv cv- dv", "demote c"},
+		{"its replacement votes, and a new leader has never seen it", "av bv cv? dv", "demote c"},
+		{"it is back, and another voter has just died", "av bvx cv dv", "demote b"},
+		{"a removed voter is replaced", "av bv cv! d", "promote d, remove c"},
+		{"a removed gateway replaces nobody", "av bv cv- d!", "remove d"},
+		{"a dead voter of five is replaced", "av bv cv dv ev- f", "promote f"},
+		{"its replacement is the sixth voter", "av bv cv dv ev- fv", "demote e"},
+		{"two of five are dead, and the spare may not be ready", "av bv cv dv- ev- f", "promote f, demote d"},
 		{"a dead voter was demoted", "av bv c- d", "promote d"},
 		{"no voter to replace it", "av bv cv- d-", ""},
 		{"one of three is dead", "av bv cv-", ""},
@@ -113,6 +121,28 @@ func TestServerSteps(t *testing.T) {
 		}
 		if strings.Join(got, ", ") != c.want {
 			t.Errorf("%s (%s): %q, want %q", c.name, c.site, got, c.want)
+		}
+	}
+}
+
+// While a voter of a site of four is replaced, the voters never become so few that one more failure stops the site.
+func TestSwapKeepsThreeVoters(t *testing.T) {
+	for _, site := range []string{"av bv cv- d", "av bv- cv d", "av bv cv! d", "av bv cv!- d", "av bv cv!1x d"} {
+		v := parseView(site)
+		for steps := v.steps(); len(steps) > 0; steps = v.steps() {
+			s := steps[0]
+			i := slices.Index(v.servers, s.server)
+			v.servers[i].Voter = s.action == promote
+			if s.action == remove {
+				v.servers = slices.Delete(v.servers, i, i+1)
+				v.members = slices.Delete(v.members, i, i+1)
+			}
+			if voters := voterNames(v.servers); len(voters) < 3 {
+				t.Errorf("%s: the voters are %v after %v, want at least three", site, voters, s)
+			}
+		}
+		if voters := voterNames(v.servers); len(voters) != 3 || !slices.Contains(voters, "d") {
+			t.Errorf("%s: the voters are %v in the end, want three with d", site, voters)
 		}
 	}
 }

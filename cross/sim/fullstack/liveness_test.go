@@ -71,10 +71,6 @@ func (s *site) checkLiveness() {
 	time.Sleep(lastRequestsWithin)
 	due := slices.DeleteFunc(s.partitions(), func(id metadata.PartitionID) bool { return !s.mustSurvive(id, dead, time.Now()) })
 	probes, err := s.probe(live, due, s.ackWithin())
-	if err != nil && s.wasReplacingVoter(live, dead) {
-		s.count("runs that lost a second voter while the first was being replaced")
-		return
-	}
 	mayStop := func(id metadata.PartitionID) bool {
 		return s.wasAloneAtFailure(id, dead, unwritable) || s.awaitsRepair(id, dead)
 	}
@@ -96,15 +92,6 @@ func (s *site) checkLiveness() {
 			}
 		}
 	}
-}
-
-// wasReplacingVoter reports whether a site of four has demoted a voter that was down, and has lost one of the other two before
-// it could promote the fourth gateway. That is a second failure.
-func (s *site) wasReplacingVoter(live, dead []*gateway) bool {
-	return len(s.gateways) == 4 && slices.ContainsFunc(live, func(g *gateway) bool {
-		voters := g.running().document().Site.Quorum.Voters
-		return len(voters) == 2 && slices.Contains(voters, dead[0].name)
-	})
 }
 
 func (s *site) shuffled() []*gateway {
