@@ -48,6 +48,7 @@ type Keeper struct {
 	unreached      map[string]time.Time   // when each member was last reported unreachable by some gateway
 	elected        map[election]time.Time // see withoutRepeatedElections
 	lastChallenge  challenge
+	following      following
 	uplinks        uplinks
 	loggedConflict string // the most recently logged conflict
 
@@ -211,14 +212,18 @@ func (k *Keeper) liveness(raftLeader string, img *metadata.Image, members []goss
 	for _, m := range members {
 		seen[m.Name] = m
 	}
+	isNewLeader := now.Sub(k.leaderSince) <= unseenGrace
 	var list []controller.Liveness
 	for _, id := range slices.Sorted(maps.Keys(img.Members)) {
 		m := img.Members[id]
 		g, ok := seen[m.Name]
 		if !ok { // never seen by this process
-			if d := now.Sub(k.leaderSince); d > unseenGrace {
-				list = append(list, controller.Liveness{Name: m.Name, For: d})
+			if !isNewLeader {
+				list = append(list, controller.Liveness{Name: m.Name, For: now.Sub(k.leaderSince)})
 			}
+			continue
+		}
+		if isNewLeader && isDeathUnwitnessed(g, members, voterNames(k.Quorum.Servers())) {
 			continue
 		}
 		l := controller.Liveness{Name: m.Name, Alive: present(g), For: now.Sub(g.Since), Unreachable: g.Meta.Unreachable.List()}

@@ -47,6 +47,7 @@ type site struct {
 
 	mu      sync.Mutex
 	members map[string]gossip.Member
+	stale   map[string]map[string]gossip.Member // by gateway, the members that it sees differently
 	events  retry.Watchers
 }
 
@@ -64,7 +65,8 @@ type node struct {
 }
 
 func newSite(t testing.TB, expect int) *site {
-	s := &site{t: t, net: newNetwork(), nodes: map[string]*node{}, expect: expect, members: map[string]gossip.Member{}}
+	s := &site{t: t, net: newNetwork(), nodes: map[string]*node{}, expect: expect, members: map[string]gossip.Member{},
+		stale: map[string]map[string]gossip.Member{}}
 	t.Cleanup(s.stopAll)
 	return s
 }
@@ -97,6 +99,32 @@ func (s *site) list() (list []gossip.Member) {
 		list = append(list, m)
 	}
 	return list
+}
+
+// seenBy is like list, with the stale states that a gateway has.
+func (s *site) seenBy(name string) []gossip.Member {
+	list := s.list()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i, m := range list {
+		if stale, ok := s.stale[name][m.Name]; ok {
+			list[i].State, list[i].Since = stale.State, stale.Since
+		}
+	}
+	return list
+}
+
+// see makes one gateway see others in a state from now on.
+func (s *site) see(name string, state gossip.State, others ...string) {
+	s.mu.Lock()
+	if s.stale[name] == nil {
+		s.stale[name] = map[string]gossip.Member{}
+	}
+	for _, other := range others {
+		s.stale[name][other] = gossip.Member{State: state, Since: time.Now()}
+	}
+	s.mu.Unlock()
+	s.events.Wake()
 }
 
 // set changes the gossip state of a gateway.
@@ -159,7 +187,7 @@ func (n *node) run(c Config) {
 	s.set(name, func(m *gossip.Member) {
 		m.State, m.Meta = gossip.Alive, gossip.Meta{Address: n.addr, BootstrapExpect: s.expect, SiteID: q.Site(), RareHeartbeats: c.RareHeartbeats}
 	})
-	k := &Keeper{Quorum: q, Members: s.list, Changed: s.events.Watch}
+	k := &Keeper{Quorum: q, Members: func() []gossip.Member { return s.seenBy(name) }, Changed: s.events.Watch}
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		n.err = q.Run(ctx)

@@ -105,6 +105,7 @@ func unableToReach(name string, members []gossip.Member) (names []string) {
 // leadership would just keep rotating.
 func (k *Keeper) replaceLeader(members []gossip.Member) {
 	leader, self := k.Quorum.Leader()
+	k.following.observe(leader)
 	if leader != "" && k.isElectionOverdue() {
 		// A heartbeat arrived just after Suspect had made this gateway a candidate. Raft then never forgets that leader,
 		// and denies all other candidates its vote.
@@ -112,7 +113,7 @@ func (k *Keeper) replaceLeader(members []gossip.Member) {
 		return
 	}
 	at := slices.IndexFunc(members, func(m gossip.Member) bool { return m.Name == leader })
-	if self || at < 0 {
+	if self || at < 0 || k.following.contradicts(members[at]) {
 		return
 	}
 	if !shouldReplace(k.Quorum.c.Name, members[at], members, voterNames(k.Quorum.Servers())) {
