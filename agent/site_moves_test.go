@@ -303,6 +303,44 @@ func TestMemberRestoredFromImage(t *testing.T) {
 	w.checkUpstream()
 }
 
+// A restored disk counts as restored once. Its later starts are ordinary ones, which don't disqualify its replicas.
+func TestRestoreIsDetectedOnce(t *testing.T) {
+	t.Parallel()
+	w := newMoveTest(t)
+	w.startUpstream()
+	first, second := w.newGateway(), w.newGateway()
+	second.config.Gateway.Name = "second"
+	second.config.Site.Join, second.config.Site.BootstrapExpect = []string{first.site.Gossip}, 2
+	a, stop := first.start()
+	defer stop()
+	data := second.config.Gateway.Data
+	copyDir := func(to, from string) { await.NoError(t, errors.Join(os.RemoveAll(to), os.CopyFS(to, os.DirFS(from)))) }
+	// run starts and stops the second gateway, and returns the start that it has registered. A gateway that finds
+	// itself restored does not count a new one, but continues the site's.
+	run := func() uint64 {
+		_, stopSecond := second.start()
+		defer stopSecond()
+		await.True(t, func() bool { return inSync(a, "second") == 1 }, "the second gateway to be in sync")
+		m, _ := a.site.Quorum.Image().Member("second")
+		return m.StoreIncarnation / metadata.StartStep
+	}
+	image := filepath.Join(t.TempDir(), "image")
+	run()
+	copyDir(image, data)
+	for range 2 { // the same image is restored twice
+		run()
+		run()
+		last := run()
+		copyDir(data, image)
+		if got := run(); got != last {
+			t.Fatalf("the restored disk has registered start %d, want %d", got, last)
+		}
+		if got := run(); got != last+1 {
+			t.Fatalf("its next start is %d, want %d", got, last+1)
+		}
+	}
+}
+
 // TestDrainedWithoutMajority checks that a member that starts without a majority knows the site's released
 // offset.
 func TestDrainedWithoutMajority(t *testing.T) {

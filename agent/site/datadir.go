@@ -2,6 +2,7 @@ package site
 
 import (
 	"crypto/rand"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -119,7 +120,7 @@ func (d *Dir) startNewLogs(o *logOwner) error {
 		return err
 	}
 	if complete {
-		all := append(o.Orphans, metadata.Logs{Store: d.storeName(o), Incarnation: d.Store.Incarnation() * metadata.StartStep})
+		all := append(o.Orphans, metadata.Logs{Store: d.storeName(o), Incarnation: d.starts() * metadata.StartStep})
 		o.Orphans = all[max(0, len(all)-metadata.MaxOrphans):]
 	}
 	o.Logs = rand.Text()[:8]
@@ -250,6 +251,24 @@ func (d *Dir) storeName(o *logOwner) string {
 		name += "-" + o.Logs
 	}
 	return name
+}
+
+// skippedStartsKey is the state key for the number of starts that the site has seen of this disk, but that the disk has
+// lost by being restored from an image. The key is part of the on-disk format.
+const skippedStartsKey = "site/skipped-starts"
+
+// starts returns the number of this start, as the site counts it.
+func (d *Dir) starts() uint64 {
+	skipped, _ := binary.Uvarint(d.Store.State().Get(skippedStartsKey)) // 0 if there is none
+	return d.Store.Incarnation() + skipped
+}
+
+// saveStarts makes later starts count on from n. It writes nothing if they already do.
+func (d *Dir) saveStarts(n uint64) error {
+	if n <= d.starts() {
+		return nil
+	}
+	return d.Store.State().PutSync(skippedStartsKey, binary.AppendUvarint(nil, n-d.Store.Incarnation()))
 }
 
 // caughtUpKey is the state key for the store ID of the logs that setCaughtUp was last called for.

@@ -140,7 +140,7 @@ func (s *ReplicatedSite) dropFenced(before, image *metadata.Image) {
 func (s *ReplicatedSite) storeIdentity() (r registration, ready bool) {
 	stats := s.store.Stats()
 	r.storeID = s.cfg.storeName(&s.owner)
-	r.storeIncarnation = s.store.Incarnation()*metadata.StartStep + s.random<<4 + uint64(stats.Failures) + s.skipped.Load()
+	r.storeIncarnation = s.starts*metadata.StartStep + s.random<<4 + uint64(stats.Failures) + s.skipped.Load()
 	return r, !stats.Failed
 }
 
@@ -288,6 +288,10 @@ func (s *ReplicatedSite) register(ctx context.Context) error {
 	s.mu.Unlock()
 	if err != nil {
 		return fmt.Errorf("register: %w", err)
+	}
+	// Not earlier: until the site knows of the restore, the next start has to detect it again.
+	if err := s.cfg.saveStarts(want.storeIncarnation / metadata.StartStep); err != nil {
+		s.log.Warn("this disk will count as restored at its next start too", "error", err)
 	}
 	if err := s.repairLost(); err != nil {
 		return err

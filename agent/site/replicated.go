@@ -58,6 +58,7 @@ type ReplicatedSite struct {
 	owner logOwner               // owner of the local logs; only used by run
 	lost  []metadata.PartitionID // partitions with lost records not yet reported to the site; only used by registrar
 
+	starts  uint64        // Dir.starts when this process started
 	random  uint64        // part of the store incarnation; see storeIdentity
 	skipped atomic.Uint64 // part of the store incarnation; see skipIncarnations
 
@@ -90,7 +91,8 @@ type registration struct {
 }
 
 func openReplicated(core *Core) (*ReplicatedSite, error) {
-	s := &ReplicatedSite{Core: core, random: rand.Uint64N(1 << 12), probing: map[metadata.NodeID]struct{}{}, exited: map[metadata.NodeID]uint64{}}
+	s := &ReplicatedSite{Core: core, starts: core.cfg.starts(), random: rand.Uint64N(1 << 12),
+		probing: map[metadata.NodeID]struct{}{}, exited: map[metadata.NodeID]uint64{}}
 	if err := s.open(); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
