@@ -177,3 +177,49 @@ func TestGroupDelay(t *testing.T) {
 		check(start(20*time.Millisecond), 35*time.Millisecond, 2) // not when the first group's delay expires
 	})
 }
+
+// An idle store finds out whether its disk is still slow, and writes nothing once it is not.
+func TestIdleDiskIsSampledWhileSlow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := &vfstest.SlowDisk{FS: vfstest.NewPowerCut()}
+		config := Config{Dir: "store", FS: disk, SegmentBytes: 1 << 20, MaxBytes: 8 << 20}
+		s := openStore(t, config)
+		defer s.Close()
+		// idle stands in for Run, whose goroutines would stop the virtual time by waiting for a lock during a flush.
+		idle := func(d time.Duration) {
+			for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(retentionInterval) {
+				s.sampleSlowLanes()
+				s.retain()
+			}
+		}
+		await.NoError(t, s.PutStream(metadata.DefaultStreamConfig("s")))
+		disk.SetFlush(2 * time.Second)
+		for range 3 {
+			_, err := s.Commit(Entry{Log: s.Logs()[0], Batch: makeBatch(t, "a")})
+			await.NoError(t, err)
+		}
+		before, began := s.Commits(), time.Now()
+		for minute := range 24 * 60 { // more samples than the disk has pages
+			idle(time.Minute)
+			if st := s.Stats(); st.FlushSeconds < 2 || st.Full {
+				t.Fatalf("after %d idle minutes, a flush takes %v s, and the disk is full: %t; want 2 s, false", minute, st.FlushSeconds, st.Full)
+			}
+		}
+		if n := s.Commits() - before; n > int64(time.Since(began)/(30*time.Second)) {
+			t.Errorf("an idle day on a slow disk took %d commits, want at most one in 30 s", n)
+		}
+		disk.SetFlush(0)
+		idle(time.Minute)
+		if got := s.Stats().FlushSeconds; got != 0 {
+			t.Errorf("a minute after the disk has recovered, a flush takes %v s, want 0", got)
+		}
+		before = s.Commits()
+		idle(time.Hour)
+		if n := s.Commits() - before; n > 0 {
+			t.Errorf("an idle hour on a healthy disk took %d commits, want none", n)
+		}
+		if got := s.Logs()[0].EndOffset() - s.Logs()[0].StartOffset(); got != 3 {
+			t.Errorf("the log has %d records, want 3", got)
+		}
+	})
+}

@@ -75,6 +75,16 @@ func (s *Store) FlushStalls() bool {
 	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.flushes.Stalls() })
 }
 
+// sampleSlowLanes writes an empty commit where that is the only way to learn whether the disk is still slow. A full
+// disk keeps its last space for the drain's cursors.
+func (s *Store) sampleSlowLanes() {
+	for _, l := range s.lanes {
+		if l.flushes.NeedsSample() && !s.IsFull() {
+			_ = l.save(&change{}) // a write error marks the lane as failed
+		}
+	}
+}
+
 // IsIdle reports whether the store has had no commit for a second.
 func (s *Store) IsIdle() bool { return s.clock.since(s.stats.committedAt.Load()) > time.Second }
 

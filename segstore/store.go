@@ -252,6 +252,7 @@ func (s *Store) Run(ctx context.Context) error {
 		for retry.Sleep(ctx, retentionInterval) == nil {
 			s.recheckUnreadable()
 			s.recheckLosses()
+			s.sampleSlowLanes()
 		}
 	})
 	tick := retry.NewTicker(retentionInterval)

@@ -110,6 +110,7 @@ func (q *Quorum) Run(ctx context.Context) error {
 	q.tasks.spawn(func() { q.watchLeader(serving) })
 	q.tasks.spawn(func() { q.serve(serving) })
 	q.tasks.spawn(func() { q.notifier.run(serving) })
+	q.tasks.spawn(func() { q.store.sampleWhileSlow(serving) })
 	close(q.started)
 
 	_ = retry.Await(ctx, q.restored.diverged)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -268,4 +269,34 @@ func TestUndoneElectionWaits(t *testing.T) {
 			}
 		})
 	}
+}
+
+// An idle gateway finds out whether its disk is still slow, and writes nothing once it is not.
+func TestIdleDiskIsSampledWhileSlow(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var writes atomic.Int64
+		s := newSite(t, 1)
+		s.flushing = func(string, *store) { writes.Add(1) }
+		s.start("a")
+		s.formed("a")
+		a := s.nodes["a"]
+		a.flush.Store(int64(2 * time.Second))
+		s.propose("a", putStream("one"))
+		s.propose("a", putStream("two"))
+		writes.Store(0)
+		time.Sleep(time.Hour)
+		if got := a.q.FlushTime(); got < time.Second || writes.Load() > 120 {
+			t.Errorf("after an idle hour, a flush takes %s, and there were %d; want at least 1s, and at most 120", got, writes.Load())
+		}
+		a.flush.Store(0)
+		time.Sleep(time.Minute)
+		if got := a.q.FlushTime(); got != 0 {
+			t.Errorf("a minute after the disk has recovered, a flush takes %s, want 0s", got)
+		}
+		writes.Store(0)
+		time.Sleep(time.Hour)
+		if n := writes.Load(); n > 0 {
+			t.Errorf("an idle hour on a healthy disk took %d writes, want none", n)
+		}
+	})
 }

@@ -2,6 +2,7 @@ package quorum
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 
 	"cistern/gossip/base/boltfile"
 	"cistern/gossip/base/flushtime"
+	"cistern/gossip/base/retry"
 )
 
 // FileName is the name of the file in Config.Dir that holds all of the quorum's durable state.
@@ -84,6 +86,19 @@ func (s *store) update(fn func(tx *bolt.Tx) error) error {
 		s.failure.Store(nil)
 	}
 	return err
+}
+
+// sampleInterval is how often sampleWhileSlow looks at the meter.
+const sampleInterval = 5 * time.Second
+
+// sampleWhileSlow commits an empty transaction whenever that is the only way to learn whether the disk is still slow,
+// until ctx is canceled.
+func (s *store) sampleWhileSlow(ctx context.Context) {
+	for retry.Sleep(ctx, retry.UntilNext(sampleInterval)) == nil {
+		if s.flushes.NeedsSample() {
+			_ = s.update(func(*bolt.Tx) error { return nil }) // update records an error
+		}
+	}
 }
 
 // stopRetries makes SetUint64 stop retrying.

@@ -36,9 +36,6 @@ func randomFlushTimes(r *rand.Rand, gateways int) []time.Duration {
 	return times
 }
 
-// slowDiskMemory is how long an idle disk counts as slow after its last flushes.
-const slowDiskMemory = 5 * time.Minute
-
 func (o options) hasSlowDisk() bool { return slices.Max(o.flushTimes) > healthyFlushTime }
 
 // slowestCommit is how long the disks can delay a record: its leader and a follower each finish one flush and make another.

@@ -88,9 +88,6 @@ func randomOptions(seed uint64) options {
 	}
 	o.stream = c
 	o.flushTimes = randomFlushTimes(r, o.gateways)
-	if o.hasSlowDisk() {
-		o.settleWithin += slowDiskMemory
-	}
 	return o
 }
 

@@ -137,8 +137,6 @@ func (g *gateway) isWarranted(w api.ActiveWarning) bool {
 		return isExpired && expiresEarly && strings.Contains(w.Detail, "partition="+s.stream.Name)
 	case api.AnonymousListener, api.DevicesOffline: // the publishers have no passwords, and leave without a DISCONNECT
 		return true
-	case api.DiskFailing: // see slowDiskMemory
-		return s.hasSlowDisk() && strings.HasPrefix(w.Detail, "A flush ")
 	case api.CommandsUndelivered: // checkCommands compares each receipt
 		return s.hasCommands
 	case api.ConfigInvalid: // only the local configs are changed

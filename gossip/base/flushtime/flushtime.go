@@ -20,6 +20,9 @@ const (
 	samples     = 3                // Typical is the median of this many recent flushes
 	minHang     = 20 * time.Second // a flush pending this long counts as typical; garbage collection is shorter
 	sampleAge   = 5 * time.Minute  // older flushes are ignored
+
+	slowResample = 30 * time.Second // how often an idle disk is flushed while it is slow: 2,880 times a day
+	fastResample = 2 * time.Second  // the same after a fast flush, since one more decides
 )
 
 // Meter measures the flushes of one file. The zero value is ready to use. Its methods are safe for
@@ -133,6 +136,19 @@ func (m *Meter) Damped() time.Duration {
 		return max(typical, Slow)
 	}
 	return typical
+}
+
+// NeedsSample reports whether the disk counts as slow, and has been idle for a while. The caller should then measure a
+// flush of its own. Otherwise a disk that has recovered would stay slow, and one that has not would be forgotten.
+// A healthy disk never needs a sample.
+func (m *Meter) NeedsSample() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	pause := slowResample
+	if m.took[0] < Slow {
+		pause = fastResample
+	}
+	return m.running == 0 && median(m.took) >= Slow && time.Since(m.last) >= pause
 }
 
 func median(took [samples]time.Duration) time.Duration {
