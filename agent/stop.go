@@ -51,6 +51,8 @@ func (a *Agent) stop(parts *part.Supervisor, cause error) error {
 	a.heartbeat.Expect(process.MaxStop, "the stop")
 	a.board.Show(board.ShuttingDown)
 	parts.CancelEarly() // stop accepting records
+	// Subscribers may be waiting for records on a gateway that is down. That must leave their servers time to stop.
+	defer time.AfterFunc(limits.part/2, a.site.Logs.StopWaiting).Stop()
 	var errs []error
 	stopServers := func() error { return parts.Stop(limits.part, part.Servers) }
 	commit := func() error {

@@ -86,6 +86,31 @@ func (p partlyReadableLog) Read(offset int64, buf []byte, maxSize int) ([]byte, 
 	return p.Log.Read(offset, buf, maxSize)
 }
 
+// A SUBSCRIBE waits for retained messages that can't be read. That does not prolong the stop.
+func TestStopDuringSubscribe(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var broken atomic.Bool
+		g := autoCommit(start(t, inMemory, func(c *setup) {
+			c.Limits.StopTimeout = time.Second
+			logs := c.Logs
+			c.Logs = func(p metadata.PartitionID) (fanout.Log, error) {
+				log, err := logs(p)
+				return partlyReadableLog{log, 1, &broken}, err
+			}
+		}, withRetained))
+		g.connect(packet.V311, "other").subscribe("none", 0) // so that the partition is read
+		broken.Store(true)
+		g.connect(packet.V311, "pub").publishAcked("a", 1)
+		g.connect(packet.V311, "sub").sendSubscribe(1, "a")
+		synctest.Wait()
+		began := time.Now()
+		g.stop()
+		if took := time.Since(began); took > g.limits.StopTimeout {
+			t.Errorf("the stop took %s, want at most %s", took, g.limits.StopTimeout)
+		}
+	})
+}
+
 // A client reconnects while the log is unreadable. It receives the unfinished delivery once the log is
 // readable again.
 func TestUnfinishedDeliveryWaitsForLog(t *testing.T) {

@@ -209,4 +209,5 @@ func (s *Server) endAll() {
 		c.killLocked(packet.ServerShuttingDown, "the gateway is shutting down")
 		c.mu.Unlock()
 	}
+	s.fanout.StopWaiting()
 }

@@ -136,6 +136,7 @@ type Fanout struct {
 	superseded supersededSet
 	finds      chan struct{} // semaphore that limits concurrent calls of Find
 	limiter    *retry.LogLimiter
+	abandoned  chan struct{} // closed by StopWaiting
 
 	mu         sync.RWMutex
 	tree       tree
@@ -164,7 +165,7 @@ func New(c Config) *Fanout {
 		c.Seconds = func() int64 { return time.Now().Unix() }
 	}
 	return &Fanout{c: c, limits: defaultTailLimits, partitions: map[metadata.PartitionID]*partition{}, limiter: retry.NewLogLimiter(c.Logger), resumed: map[*Reader]struct{}{},
-		shares: map[string]*Share{}, finds: make(chan struct{}, maxConcurrentFinds), sharesDue: make(chan struct{}, 1),
+		shares: map[string]*Share{}, finds: make(chan struct{}, maxConcurrentFinds), sharesDue: make(chan struct{}, 1), abandoned: make(chan struct{}),
 		shareLimit: quota.Limit{Resource: "shared subscriptions (about 1,000 per gateway)", Max: maxSharesBytes, Report: c.Report}}
 }
 
@@ -181,6 +182,10 @@ func isForSubscribers(r *batch.Record, topic string, hasRoute bool) bool {
 
 // Wait blocks until all goroutines have exited, which they do shortly after the last Reader leaves.
 func (f *Fanout) Wait() { f.running.Wait() }
+
+// StopWaiting keeps new subscriptions from waiting for the index of retained messages. Call it once, when all
+// subscribers have been disconnected.
+func (f *Fanout) StopWaiting() { close(f.abandoned) }
 
 // Partitions returns the number of partitions that are being read.
 func (f *Fanout) Partitions() int {

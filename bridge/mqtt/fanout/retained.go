@@ -48,6 +48,8 @@ func (s *subscription) awaitIndex() {
 		case <-ch:
 		case <-timeout:
 			return
+		case <-f.abandoned:
+			return
 		}
 	}
 }

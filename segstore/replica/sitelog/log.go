@@ -19,8 +19,9 @@ import (
 // It reads from the local replica while that is in sync, and otherwise from another gateway, preferably the
 // leader. Offsets are the same on all replicas, so replicas can move while subscribers are reading.
 type Log struct {
-	cfg *Config
-	id  metadata.PartitionID
+	cfg   *Config
+	id    metadata.PartitionID
+	waits context.Context // see Logs.StopWaiting
 
 	mu            sync.Mutex
 	log           *segstore.Log // the local replica, or nil
@@ -75,6 +76,8 @@ func (l *Log) awaitKnown(age time.Duration) bool {
 	case <-l.hwKnown:
 		return true
 	case <-time.After(age - time.Since(l.created)):
+		return false
+	case <-l.waits.Done():
 		return false
 	}
 }

@@ -136,6 +136,7 @@ func (l *Log) refreshFromAny(ctx context.Context, sources []metadata.NodeID) boo
 func (l *Log) refreshFrom(ctx context.Context, n metadata.NodeID) bool {
 	ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
 	defer cancel()
+	defer context.AfterFunc(l.waits, cancel)()
 	request := &replica.ReadRequest{Session: replica.NoFetchSession, Partitions: []replica.ReadPartition{{Partition: l.id, HighWatermark: -1}}}
 	resp, err := l.cfg.Peers.Read(ctx, l.cfg.Replicas.Image().Members[n], request)
 	if err != nil || len(resp.Partitions) != 1 || resp.Partitions[0].Err != nil {

@@ -173,3 +173,39 @@ func TestOpenWithFrozenLeader(t *testing.T) {
 		}
 	})
 }
+
+// The only replica is on a gateway that is silent. A shutdown ends each wait for it, and no result claims to be current.
+func TestStopWaiting(t *testing.T) {
+	for name, wait := range map[string]func(*Logs, *Log) (succeeded bool){
+		"open": func(logs *Logs, log *Log) bool {
+			_, err := logs.Open(metadata.PartitionID{Stream: "s", Partition: 2})
+			return err == nil
+		},
+		"read": func(_ *Logs, log *Log) bool {
+			_, err := log.Read(0, nil, 1)
+			return err == nil
+		},
+		"refresh": func(_ *Logs, log *Log) bool {
+			refresh(log)
+			_, ok := log.AckedBelow()
+			return ok
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				site, p := newSite(t, 2, 3, 1) // partitions 0 and 2 are on the same gateway
+				site.produce(p, 1)
+				reader := site.withoutReplica(p)
+				logs, log := site.logs[reader], site.open(reader, p)
+				site.hanging.Store(int64(site.state(p).Leader))
+				began := time.Now()
+				time.AfterFunc(time.Second, logs.StopWaiting)
+				for range 2 { // one that is under way, and a later one
+					if wait(logs, log) || time.Since(began) != time.Second {
+						t.Fatalf("it ended after %s, want a failure after 1s", time.Since(began))
+					}
+				}
+			})
+		})
+	}
+}

@@ -60,6 +60,8 @@ type Config struct {
 type Logs struct {
 	cfg     Config
 	started time.Time
+	waits   context.Context // canceled by StopWaiting
+	cancel  context.CancelFunc
 
 	mu          sync.Mutex // acquired before Log.mu
 	logs        map[metadata.PartitionID]*Log
@@ -90,9 +92,14 @@ type requestedLog struct {
 func New(cfg Config) *Logs {
 	r := &Logs{cfg: cfg, started: time.Now(), logs: map[metadata.PartitionID]*Log{}, polls: map[metadata.NodeID]*sourcePoll{},
 		prefetching: map[*Log]struct{}{}}
+	r.waits, r.cancel = context.WithCancel(context.Background())
 	cfg.Replicas.SetReaders(r)
 	return r
 }
+
+// StopWaiting ends all present and future waits for other gateways, as if those were unreachable. It is for a
+// shutdown: each wait is short, but a subscriber may have many of them ahead.
+func (l *Logs) StopWaiting() { l.cancel() }
 
 func (l *Logs) log(id metadata.PartitionID) (*Log, error) {
 	switch image := l.cfg.Replicas.Image(); {
@@ -105,7 +112,8 @@ func (l *Logs) log(id metadata.PartitionID) (*Log, error) {
 	defer l.mu.Unlock()
 	log := l.logs[id]
 	if log == nil {
-		log = &Log{cfg: &l.cfg, id: id, created: time.Now(), hwKnown: make(chan struct{}), watchers: map[chan struct{}]func(){}, avoided: map[metadata.NodeID]time.Time{}}
+		log = &Log{cfg: &l.cfg, id: id, waits: l.waits, created: time.Now(), hwKnown: make(chan struct{}),
+			watchers: map[chan struct{}]func(){}, avoided: map[metadata.NodeID]time.Time{}}
 		l.logs[id] = log
 		log.update()
 	}
@@ -352,7 +360,7 @@ func (l *Log) handleResult(result *replica.ReadResult, offset int64, epoch int32
 
 // readRemote reads records from the first gateway that has them.
 func (l *Log) readRemote(offset int64, buf []byte, maxSize int) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), readTimeout)
+	ctx, cancel := context.WithTimeout(l.waits, readTimeout)
 	defer cancel()
 	failed := fmt.Errorf("%s: %w from a gateway with a replica", l.id, replica.ErrUnreachable)
 	maxSize = max(1, maxSize)
