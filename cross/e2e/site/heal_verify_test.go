@@ -19,28 +19,30 @@ func TestHealKillsNobody(t *testing.T) {
 		g := s.Gateways[round%3]
 		fault := []failure{unplugged, cutOff}[round%2]
 		outage := 2*time.Second + time.Duration(round%7)*500*time.Millisecond
-		before := countDeaths(s.Others(g))
+		before := loggedDeaths(s.Others(g))
 		fault.begin(t, s, g)
 		time.Sleep(outage)
 		fault.end(t, s, g)
 		must(t, s.AwaitInSync(t.Context()))
-		if after := countDeaths(s.Others(g)); after != before {
-			t.Errorf("%s at %s for %s: the others saw each other dead", fault.name, g.Gateway.Name, outage)
+		for _, line := range loggedDeaths(s.Others(g)) {
+			if !slices.Contains(before, line) {
+				t.Errorf("%s at %s for %s: another gateway logged %s", fault.name, g.Gateway.Name, outage, line)
+			}
 		}
 	}
 	must(t, f.Stop())
 	finishAndCheck(t, s)
 }
 
-// countDeaths returns how often the gateways have logged that one of them is dead.
-func countDeaths(gateways []*Gateway) (n int) {
+// loggedDeaths returns the recent lines in which the gateways say that one of them is dead.
+func loggedDeaths(gateways []*Gateway) (lines []string) {
 	for _, g := range gateways {
 		for line := range strings.Lines(g.Process().Output()) {
 			isNamed := func(o *Gateway) bool { return strings.Contains(line, "gateway="+o.Gateway.Name+" ") }
 			if strings.Contains(line, "gateway is dead") && slices.ContainsFunc(gateways, isNamed) {
-				n++
+				lines = append(lines, line)
 			}
 		}
 	}
-	return n
+	return lines
 }
