@@ -92,6 +92,7 @@ func (a *Agent) restartsAfter(cause error) bool {
 
 // handOver writes the last drain positions to the site, and hands over the partitions that this gateway leads.
 func (a *Agent) handOver(parts *part.Supervisor, limits *stopLimits) error {
+	defer time.AfterFunc(limits.site, a.upstream.Cursors.StopWaiting).Stop()
 	drainErr := parts.Stop(limits.part, part.Uplink)
 	ctx, cancel := context.WithTimeout(context.Background(), limits.site)
 	defer cancel()

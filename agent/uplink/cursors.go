@@ -50,9 +50,11 @@ type drainer interface {
 // saves it for free; see isLocal.
 type Cursors struct {
 	cfg      Config
-	drainer  drainer        // nil without an uplink
-	stopping sync.WaitGroup // drains that are being stopped
-	stopped  chan struct{}  // signaled when one has stopped
+	drainer  drainer         // nil without an uplink
+	stopping sync.WaitGroup  // drains that are being stopped
+	stopped  chan struct{}   // signaled when one has stopped
+	waits    context.Context // for PutSync; canceled by StopWaiting
+	cancel   context.CancelFunc
 
 	mu        sync.Mutex
 	drains    map[metadata.PartitionID]*activeDrain // partitions that this gateway drains
@@ -87,8 +89,14 @@ type activeDrain struct {
 // newCursors returns the cursors of a gateway. Nothing is drained until Run is called.
 func newCursors(cfg Config) *Cursors {
 	now := time.Now()
-	return &Cursors{cfg: cfg, stopped: make(chan struct{}, 1), drains: map[metadata.PartitionID]*activeDrain{}, leaderAt: now, lastWrite: now, due: now.Add(cursorInterval)}
+	c := &Cursors{cfg: cfg, stopped: make(chan struct{}, 1), drains: map[metadata.PartitionID]*activeDrain{}, leaderAt: now, lastWrite: now, due: now.Add(cursorInterval)}
+	c.waits, c.cancel = context.WithCancel(context.Background())
+	return c
 }
+
+// StopWaiting makes present and future calls of PutSync fail instead of waiting for the site. It is for a shutdown, which
+// can't wait as long as a change may take.
+func (c *Cursors) StopWaiting() { c.cancel() }
 
 // parseStateKey is the inverse of drain.StateKey.
 func parseStateKey(key string) (metadata.PartitionID, error) {
@@ -185,7 +193,7 @@ func (c *Cursors) PutSync(key string, value []byte) error {
 	d.latest = nil // it is older than value
 	put := d.change(p, value, d.seq)
 	c.mu.Unlock()
-	_, err = c.cfg.Site.Propose(context.Background(), metadata.Change{PutDrain: &put})
+	_, err = c.cfg.Site.Propose(c.waits, metadata.Change{PutDrain: &put})
 	return err
 }
 

@@ -109,6 +109,24 @@ func TestWriteLastPositions(t *testing.T) {
 	}
 }
 
+// The site does not respond. A shutdown ends the drain's wait for it, and the cursor does not count as saved.
+func TestStopWaitingEndsPutSync(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		hang := func(ctx context.Context, _ metadata.Change) (metadata.Result, error) {
+			<-ctx.Done()
+			return metadata.Result{}, ctx.Err()
+		}
+		c := newCursors(Config{Store: newStore(t, vfstest.NewPowerCut(), 1), Site: &fakeSite{propose: hang}})
+		c.drains[metadata.PartitionID{Stream: "s"}] = &activeDrain{}
+		time.AfterFunc(time.Second, c.StopWaiting)
+		for range 2 { // one that is under way, and a later one
+			if err := c.PutSync(cursorKey, []byte("cursor")); !errors.Is(err, context.Canceled) {
+				t.Errorf("got %v, want %v", err, context.Canceled)
+			}
+		}
+	})
+}
+
 // drainingGateway runs the periodic writes for the cursor of one partition.
 type drainingGateway struct {
 	t       *testing.T
