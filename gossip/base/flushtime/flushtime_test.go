@@ -58,8 +58,8 @@ func TestDampedDoesNotFlap(t *testing.T) {
 			{0, slow, slow},
 			{0, fast, fast}, // once is forgiven
 			{0, slow, slow},
-			{0, fast, minStall},
-			{stallMemory / 2, fast, minStall},
+			{0, fast, Slow},
+			{stallMemory / 2, fast, Slow},
 			{stallMemory / 2, fast, fast},
 		} {
 			time.Sleep(step.after)
