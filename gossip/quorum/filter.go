@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/hashicorp/raft"
 )
@@ -54,6 +55,29 @@ func ballotFromRPC(rpc *raft.RPC) (ballot, bool) {
 		return ballot{string(r.ID), r.Term, entryID{r.LastLogIndex, r.LastLogTerm}, true}, true
 	}
 	return ballot{}, false
+}
+
+// votingID implements rpcFilter. Raft denies its vote to a non-voter. But that one is a candidate only if its own log
+// promotes it, and if that log is the longest, nobody else may be able to win (Raft thesis, section 4.1). So its
+// request gets a voter's ID. Raft uses the ID for this check only: it still compares the logs, and records the vote
+// by the candidate's address.
+func (q *Quorum) votingID(candidate string) string {
+	servers := q.Servers()
+	voters := voterNames(servers)
+	isNonvoter := slices.ContainsFunc(servers, func(s Server) bool { return s.Name == candidate && !s.Voter })
+	if isNonvoter && len(voters) > 0 {
+		return voters[0]
+	}
+	return candidate
+}
+
+func setCandidateID(rpc *raft.RPC, id string) {
+	switch r := rpc.Command.(type) {
+	case *raft.RequestVoteRequest:
+		r.ID = []byte(id)
+	case *raft.RequestPreVoteRequest:
+		r.ID = []byte(id)
+	}
 }
 
 // rejectsVote denies a vote that raft would grant but this gateway must not, and reports whether it did. If

@@ -88,6 +88,7 @@ func (b *blockingLog) Enabled(context.Context, slog.Level) bool { return true }
 // noFilter accepts all messages.
 type noFilter struct{}
 
+func (noFilter) votingID(candidate string) string  { return candidate }
 func (noFilter) mayVote(ballot) (bool, uint64)     { return true, 0 }
 func (noFilter) hasPassed(uint64) bool             { return false }
 func (noFilter) mayCampaign(uint64) (bool, uint64) { return true, 0 }

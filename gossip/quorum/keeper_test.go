@@ -3,6 +3,7 @@ package quorum
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -40,6 +41,38 @@ func TestEmptyVoterDoesNotVote(t *testing.T) {
 		s.boot(leader, gone.addr, gone.dir)
 		s.propose(other, putStream("y"))
 		s.await("the stream on the new disk", func() bool { return s.hasStream(lost.name, "y") })
+	})
+}
+
+// A voter has missed the promotion of the fourth gateway. It still votes for that one, if its log is longer.
+func TestVoteForPromotedGateway(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newFormedSite(t, "a", "b", "c")
+		s.start("d")
+		s.formed("a", "b", "c", "d")
+		leader := s.leader()
+		rest := slices.DeleteFunc(s.others(leader), func(name string) bool { return name == "d" })
+		voter, d := s.nodes[rest[0]], s.nodes["d"].q
+		s.disconnect(leader, rest[1])
+		s.await("the voter to lose its leader", func() bool { name, _ := voter.q.Leader(); return name == "" })
+		header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("d"), Addr: []byte(d.trans.LocalAddr())}
+		id, to := raft.ServerID(voter.name), voter.q.trans.LocalAddr()
+		term, last := s.term(), voter.q.raft.LastIndex()
+		for i, index := range []uint64{1, last + 1} {
+			next := term + 1 + uint64(i)
+			lastTerm := uint64(1) // that of the first entry
+			if index > last {
+				lastTerm = term
+			}
+			var pre raft.RequestPreVoteResponse
+			var vote raft.RequestVoteResponse
+			err := errors.Join(
+				d.trans.NetworkTransport.RequestPreVote(id, to, &raft.RequestPreVoteRequest{RPCHeader: header, Term: next, LastLogIndex: index, LastLogTerm: lastTerm}, &pre),
+				d.trans.NetworkTransport.RequestVote(id, to, &raft.RequestVoteRequest{RPCHeader: header, Term: next, LastLogIndex: index, LastLogTerm: lastTerm}, &vote))
+			if want := index > last; err != nil || pre.Granted != want || vote.Granted != want {
+				t.Errorf("a log of %d entries against %d: got the pre-vote %t, the vote %t, %v; want %t", index, last, pre.Granted, vote.Granted, err, want)
+			}
+		}
 	})
 }
 

@@ -28,6 +28,8 @@ type rpcFilter interface {
 	// mayVote reports whether raft may decide on a vote request. If not, term is the first term in which the
 	// candidate may ask again, or 0.
 	mayVote(ballot) (yes bool, term uint64)
+	// votingID returns the ID under which raft gets a candidate's vote request.
+	votingID(candidate string) string
 	// mayCampaign reports whether this gateway may be a candidate in the given term. first is the first term in
 	// which it may.
 	mayCampaign(term uint64) (yes bool, first uint64)
@@ -77,6 +79,7 @@ func (t *raftTransport) relay(rpc raft.RPC) {
 		t.heartbeats.resume(raft.ServerID(b.candidate)) // the candidate has not heard from its leader, which may be this gateway
 		t.wg.Go(func() {
 			if !t.rejectsVote(&rpc, b) {
+				setCandidateID(&rpc, t.filter.votingID(b.candidate))
 				t.deliver(rpc)
 			}
 		})
