@@ -273,14 +273,15 @@ const watermarkTimeout = 5 * time.Second
 // awaitWatermark returns a partition's current high watermark. If the partition stays offline for watermarkTimeout, it
 // returns a stale one, or -1 if there is none. It waits only once per outage, so that later commands do not expire.
 func (in *Inbox) awaitWatermark(id metadata.PartitionID) int64 {
-	ctx, cancel := context.WithTimeout(context.Background(), watermarkTimeout)
+	timeout := in.d.c.Table.Timeout(watermarkTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	_, hasWaited := in.unreadable.LoadAndDelete(id)
 	for backoff := (retry.Backoff{Min: 10 * time.Millisecond, Max: 100 * time.Millisecond}); ; {
 		offset := int64(-1)
 		log, err := in.d.c.Logs(id)
 		if err == nil {
-			offset, err = currentWatermark(log)
+			offset, err = currentWatermark(log, timeout)
 		}
 		if !errors.Is(err, replica.ErrUnreachable) {
 			return offset
@@ -293,9 +294,9 @@ func (in *Inbox) awaitWatermark(id metadata.PartitionID) int64 {
 }
 
 // currentWatermark returns a high watermark that covers all records acknowledged before the call, unless the
-// partition has no working leader for watermarkTimeout, or this gateway is cut off and still believes that it is in sync.
+// partition has no working leader within timeout, or this gateway is cut off and still believes that it is in sync.
 // If no in-sync replica responds, it returns a stale one and [replica.ErrUnreachable].
-func currentWatermark(log fanout.Log) (int64, error) {
+func currentWatermark(log fanout.Log, timeout time.Duration) (int64, error) {
 	replicated, isReplicated := log.(replicatedLog)
 	if !isReplicated {
 		return log.HighWatermark(), nil
@@ -309,7 +310,7 @@ func currentWatermark(log fanout.Log) (int64, error) {
 	}
 	// A failed leader may have acknowledged records that the other replicas have but do not yet know to be
 	// committed.
-	ctx, cancel := context.WithTimeout(context.Background(), watermarkTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	end := int64(math.MaxInt64)
 	for backoff := (retry.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}); ; {

@@ -13,6 +13,7 @@ import (
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
 	"cistern/segstore/replica/sitelog"
+	"cistern/segstore/table"
 )
 
 // A site waits for a better time source only once, so that the commands after the first are not delayed
@@ -75,6 +76,7 @@ func TestBarrierWaitsForPartition(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			start := time.Now()
 			d := &Downlink{c: Config{
+				Table:      new(table.Table),
 				Partitions: func(string) []metadata.PartitionID { return []metadata.PartitionID{{Stream: "control"}} },
 				Logs: func(metadata.PartitionID) (fanout.Log, error) {
 					if time.Since(start) < test.opensAfter {
@@ -170,7 +172,7 @@ func (l *staleLog) Verify() <-chan struct{} {
 // barriers must still cover the local messages that the site has acknowledged without it.
 func TestBarrierOfStaleReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		if got, _ := currentWatermark(&staleLog{}); got != 1 {
+		if got, _ := currentWatermark(&staleLog{}, watermarkTimeout); got != 1 {
 			t.Errorf("the barrier is at offset %d, want 1", got)
 		}
 	})

@@ -173,35 +173,36 @@ func (k *Keeper) readyToLead(ctx context.Context) bool {
 	return ctx.Err() == nil
 }
 
-// proposeAll proposes the changes one at a time. It stops at the first failure, and the next step recomputes
-// the changes from the new image. It also stops after a tick, since on slow disks a more urgent change may be due.
+// proposeAll proposes the changes and waits for them. They are proposed together, so that they share their flushes: one
+// at a time, a failover would take seconds per partition on slow disks. Each is checked when it is applied, so their order
+// does not matter. The next step recomputes those that have failed.
 func (k *Keeper) proposeAll(ctx context.Context, changes []metadata.Change) (idle bool) {
-	start := time.Now()
-	for _, c := range changes {
-		if time.Since(start) > keeperTick {
-			return false
-		}
-		if c.At == 0 {
-			c.At = time.Now().UnixMilli()
-		}
-		b, err := encodeChange(c)
-		if err == nil {
-			var r metadata.Result
-			if r, err = k.Quorum.apply(ctx, b); err == nil {
-				err = r.Err()
-			}
-		}
-		if err != nil {
-			if !errors.Is(err, errNotLeader) && ctx.Err() == nil {
-				k.Logger.Warn("failed to apply a change to the site metadata", "change", changeKind(c), "error", err)
-			}
-			return false
-		}
-		if c.Elect != nil {
+	errs := make([]error, len(changes))
+	var wg sync.WaitGroup
+	for i, c := range changes {
+		wg.Go(func() { errs[i] = k.propose(ctx, c) })
+	}
+	wg.Wait()
+	for i, c := range changes {
+		if c.Elect != nil && errs[i] == nil {
 			k.elected[election{c.Elect.Partition, c.Elect.Node}] = time.Now()
 		}
 	}
+	failed := slices.IndexFunc(errs, func(err error) bool { return err != nil && !errors.Is(err, errNotLeader) })
+	if failed >= 0 && ctx.Err() == nil {
+		k.Logger.Warn("failed to apply a change to the site metadata", "change", changeKind(changes[failed]), "error", errs[failed])
+	}
 	return len(changes) == 0
+}
+
+func (k *Keeper) propose(ctx context.Context, c metadata.Change) error {
+	c.At = cmp.Or(c.At, time.Now().UnixMilli())
+	b, err := encodeChange(c)
+	if err != nil {
+		return err
+	}
+	r, err := k.Quorum.apply(ctx, b)
+	return cmp.Or(err, r.Err())
 }
 
 // liveness returns the state of the image's members according to gossip.

@@ -119,7 +119,7 @@ func (s *site) ackWithin() time.Duration {
 	}
 	// The probes are sent one after another.
 	probes := len(s.gateways) * int(s.stream.Partitions)
-	return ackWithin + time.Duration(probes)*s.slowestCommit()
+	return ackWithin + s.slowestRecovery() + time.Duration(probes)*s.slowestCommit()
 }
 
 // mustSurvive reports whether a partition must keep working without the dead gateways. That is always the
