@@ -71,6 +71,8 @@ type Gateway struct {
 	Clock         string    `json:"clock"`            // synced, kept (by a battery or a host), unsynced or unset
 	TimeZone      string    `json:"time_zone"`        // such as "Europe/Berlin, UTC+01:00"
 	WebUI         string    `json:"web_ui,omitempty"` // its URL on the gateway's own host; "" if it is off
+
+	PreviousKeys []string `json:"previous_keys,omitempty"` // see Report.PreviousKeys
 }
 
 // Stream is one stream and its partitions.

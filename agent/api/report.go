@@ -40,6 +40,8 @@ type Report struct {
 	NextSeconds int       `json:"next_seconds"` // the next report is due within this time; 0 if the gateway is stopping
 	Started     time.Time `json:"started"`
 
+	PreviousKeys []string `json:"previous_keys,omitempty"` // of the gateway's earlier reports, which it has yet to delete upstream
+
 	Backlog        Backlog        `json:"backlog"`                // of all streams
 	Streams        []ReportStream `json:"streams"`                // the largest backlog first, at most MaxReportStreams
 	MoreStreams    int            `json:"more_streams,omitempty"` // number of streams omitted

@@ -33,6 +33,7 @@ func (r *Reporter) Status() *api.Document {
 		Violations: invariant.All(),
 		Incidents:  r.cfg.Incidents.All(),
 	}
+	d.Gateway.PreviousKeys = r.Reports.previousKeys(&d.Gateway)
 	r.cfg.Servers.Describe(d)
 	r.describeWebUI(d)
 	for _, err := range r.cfg.Credentials.Problems() {

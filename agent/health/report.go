@@ -86,6 +86,7 @@ type Site interface {
 	ID() string
 	IsStandalone() bool
 	IsCatchingUp() bool
+	Registration() (node metadata.NodeID, incarnation uint64)
 	Agreed() *metadata.Image
 	Members() []api.Member
 	Describe(d *api.Document, addStreams func(*api.Document))
@@ -160,6 +161,7 @@ func (r *Reporter) Poll() {
 	r.cfg.Roster.Poll(d.Received())
 	r.cfg.Board.Show(patternOf(d.Health))
 	r.Reports.check(d)
+	r.Reports.checkMembers()
 }
 
 // IsServing reports whether the gateway has finished waiting for its site.

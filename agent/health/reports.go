@@ -54,13 +54,14 @@ type Reports struct {
 	status           func() *api.Document
 	unsent, unstored *metrics.Counter   // lost reports
 	wake             chan struct{}      // signaled when a report is due before the interval ends
-	first            chan struct{}      // signaled by SendFirst
+	urgent           chan struct{}      // like wake, but regardless of reportsPerMinute
 	hasPosted        atomic.Bool        // the upstream has accepted a report from this process
 	polled           chan *api.Document // from check to sample
 	skipLast         atomic.Bool        // see SkipLast
 	rejection        atomic.Value       // a string: why the upstream rejected the last report
 
-	fingerprint string // result of fingerprintOf in the last call to check; used only by check
+	fingerprint    string   // result of fingerprintOf in the last call to check; used only by check
+	checkedMembers []string // used only by checkMembers
 
 	collecting sync.Mutex  // held by collect
 	collected  time.Time   // end of the last collect; guarded by collecting
@@ -70,8 +71,7 @@ type Reports struct {
 	stored     time.Time       // the fleet.HistoryStep in which reports were last stored, or in which run started
 	latest     []time.Time     // times of the most recent reports; at most reportsPerMinute
 	rejectedAt time.Time       // when the upstream last rejected a report; zero after a success
-	members    map[string]bool // the site's members at the last report
-	removed    map[string]int  // upstream keys that are no longer used, with the number of tombstones to send
+	inherited  map[string]bool // the previous keys of other gateways that trackMembers has seen
 }
 
 // report is the report of one gateway, as JSON.
@@ -80,6 +80,8 @@ type report struct {
 	id      string
 	uplink  string
 	value   []byte
+
+	previousKeys []string
 }
 
 func newReports(c *Config, gather func() *api.Document) *Reports {
@@ -88,7 +90,7 @@ func newReports(c *Config, gather func() *api.Document) *Reports {
 	}
 	return &Reports{
 		cfg: c, status: gather, wake: make(chan struct{}, 1), polled: make(chan *api.Document), unsent: lost("not_sent"), unstored: lost("not_stored"),
-		fleet: fleet.Fleet{Site: c.File.Gateway.Site, SingleSite: true}, removed: map[string]int{}, first: make(chan struct{}, 1),
+		fleet: fleet.Fleet{Site: c.File.Gateway.Site, SingleSite: true}, inherited: map[string]bool{}, urgent: make(chan struct{}, 1),
 	}
 }
 
@@ -126,7 +128,7 @@ func (r *Reports) SendSoon() { retry.Wake(r.wake) }
 // accepted one. It does not block.
 func (r *Reports) SendFirst() {
 	if r.cfg.Poster != nil && !r.hasPosted.Load() {
-		retry.Wake(r.first)
+		retry.Wake(r.urgent)
 	}
 }
 
@@ -141,13 +143,13 @@ func (r *Reports) await(ctx context.Context, every time.Duration) bool {
 	case <-ctx.Done():
 		return false
 	case <-interval.C:
-	case <-r.first:
+	case <-r.urgent:
 	case <-r.wake:
 		if len(r.latest) == reportsPerMinute {
 			select {
 			case <-ctx.Done():
 				return false
-			case <-r.first:
+			case <-r.urgent:
 			case <-time.After(time.Until(r.latest[0].Add(time.Minute))):
 			}
 			r.latest = r.latest[1:]
@@ -201,8 +203,13 @@ func fingerprintOf(d *api.Document) string {
 // report collects the site's reports, stores them once per fleet.HistoryStep, and sends them upstream. next
 // is the time until the next report, or 0 at shutdown.
 func (r *Reports) report(ctx context.Context, next time.Duration) {
+	members, isMember := r.currentMembers() // before the status, which must warn of any loss that a removal has caused
 	d := r.status()
+	mayPost := r.cfg.Poster != nil && d.Uplink.State == status.UplinkUp && time.Since(r.rejectedAt) >= rejectedBackoff
 	if d.Site != nil && d.Site.Quorum.Removed {
+		if mayPost { // it may have reported after the site's tombstones, unaware of its removal
+			r.deleteOwn(ctx, r.postedKeys())
+		}
 		return
 	}
 	all := r.collect(ctx, d, next)
@@ -211,67 +218,24 @@ func (r *Reports) report(ctx context.Context, next time.Duration) {
 		r.stored = step
 		r.store(ctx, now, all)
 	}
-	r.trackMembers()
-	if r.cfg.Poster == nil || d.Uplink.State != status.UplinkUp || time.Since(r.rejectedAt) < rejectedBackoff {
+	if isMember {
+		r.trackMembers(members, all)
+	}
+	if !mayPost {
 		return
 	}
-	ownKey := api.ReportKey(d.Gateway.Site, d.Gateway.Name, d.Gateway.ID)
-	r.rememberKey(ownKey)
+	r.rememberKey(api.ReportKey(d.Gateway.Site, d.Gateway.Name, d.Gateway.ID))
 	for _, one := range all {
 		if one.gateway != d.Gateway.Name && !sendsFor(d, one) {
 			continue
 		}
-		key := api.ReportKey(d.Gateway.Site, one.gateway, one.id)
-		if !r.post(ctx, key, one.value) {
+		if !r.post(ctx, api.ReportKey(d.Gateway.Site, one.gateway, one.id), one.value) {
 			return
 		}
-		r.markPosted(one, key)
 	}
-	for key := range r.removed {
-		if !r.post(ctx, key, nil) {
-			return
-		}
-		r.removed[key]--
-		if r.removed[key] == 0 {
-			delete(r.removed, key)
-		}
+	if r.deleteOwn(ctx, d.Gateway.PreviousKeys) && isMember {
+		r.deleteStale(ctx)
 	}
-	if len(r.postedKeys()) > 1 {
-		r.cfg.Store.State().Put(postedStateKey, []byte(r.cfg.InstanceID+ownKey))
-	}
-}
-
-// postedStateKey is the key of the state entry that holds this gateway's instance ID, followed by the keys under
-// which the upstream may have its reports, one per line.
-const postedStateKey = "reports/key"
-
-func (r *Reports) postedKeys() []string {
-	keys, isOwn := strings.CutPrefix(string(r.cfg.Store.State().Get(postedStateKey)), r.cfg.InstanceID)
-	if !isOwn {
-		return nil // a cloned disk holds the original's keys, but under a different instance ID
-	}
-	return strings.Split(keys, "\n")
-}
-
-// rememberKey makes a key durable before its first use. If a power cut lost it, its last report would never be
-// deleted, and would keep the site from being complete.
-func (r *Reports) rememberKey(key string) {
-	if keys := r.postedKeys(); !slices.Contains(keys, key) {
-		value := r.cfg.InstanceID + strings.Join(append(keys, key), "\n")
-		_ = r.cfg.Store.State().PutSync(postedStateKey, []byte(value)) // a broken disk must be reported too
-	}
-}
-
-// markPosted records that a report was sent upstream under key, and schedules tombstones for the gateway's
-// previous keys. The key changes when the gateway is renamed, and when it joins or leaves a site.
-func (r *Reports) markPosted(one report, key string) {
-	if one.gateway != r.cfg.File.Gateway.Name {
-		return // it may have been removed since it produced the report
-	}
-	for _, previous := range r.postedKeys() {
-		r.removed[previous] = 1
-	}
-	delete(r.removed, key)
 }
 
 // sendsFor reports whether this gateway should send another gateway's report, which is the case if that
@@ -306,31 +270,6 @@ func (r *Reports) post(ctx context.Context, key string, value []byte) bool {
 	return false
 }
 
-// removedTombstones is the number of tombstones for a removed gateway. Its last report may arrive after the first one.
-const removedTombstones = 2
-
-// trackMembers schedules tombstones for the gateways that have left the site since the last call.
-func (r *Reports) trackMembers() {
-	image := r.cfg.Site.Agreed()
-	if _, isMember := image.Member(r.cfg.File.Gateway.Name); !isMember {
-		return
-	}
-	keyOf := func(name string) string { return api.ReportKey(r.cfg.File.Gateway.Site, name, r.cfg.reportID()) }
-	members := map[string]bool{}
-	for _, m := range image.Members {
-		members[m.Name] = true
-		delete(r.removed, keyOf(m.Name))
-	}
-	for name := range r.members {
-		if !members[name] {
-			r.removed[keyOf(name)] = removedTombstones
-			r.removed[r.key(name)] = 1
-			r.fleet.Add(r.key(name), nil, time.Now())
-		}
-	}
-	r.members = members
-}
-
 // key returns a gateway's key within the site, which does not include an ID.
 func (r *Reports) key(gateway string) string {
 	return api.ReportKey(r.cfg.File.Gateway.Site, gateway, "")
@@ -346,7 +285,7 @@ func (r *Reports) collect(ctx context.Context, d *api.Document, next time.Durati
 	if err != nil {
 		panic("encoding a report: " + err.Error()) // plain fields of structs we own
 	}
-	all := []report{{own.Gateway, own.ID, own.Uplink, value}}
+	all := []report{{own.Gateway, own.ID, own.Uplink, value, own.PreviousKeys}}
 	if d.Site != nil && next > 0 {
 		all = append(all, r.collectOthers(ctx, d.Site)...)
 	}
@@ -367,7 +306,7 @@ func (r *Reports) collectOthers(ctx context.Context, site *api.Site) (all []repo
 			continue
 		}
 		if known.Gateway == reply.Gateway && !r.isRemoved(&known) {
-			all = append(all, report{reply.Gateway, known.ID, known.Uplink, reply.Response})
+			all = append(all, report{reply.Gateway, known.ID, known.Uplink, reply.Response, known.PreviousKeys})
 		}
 	}
 	return all

@@ -171,34 +171,3 @@ func TestReportHistory(t *testing.T) {
 		t.Errorf("the history after a restart has %d points: %+v", len(known), h)
 	}
 }
-
-// agreedSite is a Site with nothing but its metadata.
-type agreedSite struct {
-	Site
-	image *metadata.Image
-}
-
-func (s agreedSite) ID() string              { return "site" }
-func (s agreedSite) Agreed() *metadata.Image { return s.image }
-
-// A removed gateway may still respond as if it were a member. Its reports are ignored, and one that was in
-// flight does not cancel a tombstone.
-func TestRemovedGatewayStaysRemoved(t *testing.T) {
-	image := metadata.NewImage()
-	image.Members[1], image.Members[2] = metadata.Member{ID: 1, Name: "g0"}, metadata.Member{ID: 2, Name: "g1"}
-	file := new(config.Config)
-	file.Gateway.Name = "g0"
-	r := New(Config{File: file, Metrics: metrics.NewSet(), Site: agreedSite{image: image}}).Reports
-	g1 := &api.Report{Gateway: "g1", ID: ShortID("site")}
-	r.trackMembers()
-	if r.isRemoved(g1) || r.isRemoved(&api.Report{Gateway: "not joined yet"}) {
-		t.Error("a member or a new gateway counts as removed")
-	}
-	delete(image.Members, 2)
-	r.trackMembers()
-	key := api.ReportKey("", g1.Gateway, g1.ID)
-	r.markPosted(report{gateway: g1.Gateway, id: g1.ID}, key)
-	if !r.isRemoved(g1) || r.removed[key] != removedTombstones {
-		t.Errorf("removed: %t, with %d tombstones to send; want true and %d", r.isRemoved(g1), r.removed[key], removedTombstones)
-	}
-}

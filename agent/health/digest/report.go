@@ -26,6 +26,7 @@ func NewReport(d *api.Document, next time.Duration) *api.Report {
 		Rates: api.Rates{Received: roundRate(d.MQTT.ReceivedPerSecond), Drained: roundRate(d.Uplink.RecordsPerSecond), DrainedBytes: roundRate(d.Uplink.BytesPerSecond)},
 	}
 	r.DevicesOffline = d.MQTT.DevicesOffline
+	r.PreviousKeys = d.Gateway.PreviousKeys
 	r.Delivery = d.Delivery
 	r.Counters = api.Counters{Received: d.Received(), Drained: d.Uplink.Records, ConnectsRejected: d.MQTT.ConnectsRejected}
 	for _, p := range d.Partitions() {
