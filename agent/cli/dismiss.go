@@ -10,9 +10,9 @@ import (
 )
 
 const dismissHelp = `Dismiss clears the warnings about data that was lost, or may have been. Those
-about records persist until dismissed, even across restarts. Dismiss lists them
-and asks for confirmation. It deletes no records, and a new loss raises the
-warning again.
+about records persist until dismissed or disproved, even across restarts.
+Dismiss lists them and asks for confirmation. It deletes no records, and a new
+loss raises the warning again.
 
     $ cistern dismiss
 

@@ -130,7 +130,7 @@ func openSiteMember(s *script) {
 
 // becomeStandby makes a fourth gateway the only voter.
 func becomeStandby(s *script) {
-	_, err := quorum.Recover(quorumDir(s), quorum.Server{Name: "gateway-4", Address: "10.0.0.1:7611"})
+	_, err := quorum.Recover(quorumDir(s), quorum.Server{Name: "gateway-4", Address: "10.0.0.1:7611"}, func(metadata.PartitionID) int64 { return 0 })
 	s.Check(err)
 }
 

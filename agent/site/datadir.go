@@ -53,6 +53,8 @@ type logOwner struct {
 	// Orphans lists the complete logs of a site that are orphaned on this disk, so that the site can tell
 	// that their records are not lost.
 	Orphans []metadata.Logs `msgpack:"orphans,omitempty"`
+	// OrphanedOffsets is the result of sumOffsets for the last of Orphans.
+	OrphanedOffsets int64 `msgpack:"orphaned_offsets,omitempty"`
 }
 
 func loadOwner(state *segstore.State) (o logOwner, err error) {
@@ -110,6 +112,7 @@ func (d *Dir) claimLogsStandalone() error {
 // the site under a different store ID.
 func (d *Dir) startNewLogs(o *logOwner) error {
 	complete := o.IsSite && len(replica.Unclean(d.Store)) == 0
+	offsets := sumOffsets(d.Store)
 	if o.IsSite && isRemovedCleanly(d.Store.State(), o.Site) {
 		if err := replica.TruncateUnacked(d.Store); err != nil {
 			return err
@@ -121,6 +124,7 @@ func (d *Dir) startNewLogs(o *logOwner) error {
 	if complete {
 		all := append(o.Orphans, metadata.Logs{Store: d.storeName(o), Incarnation: d.Store.Incarnation() * metadata.StartStep})
 		o.Orphans = all[max(0, len(all)-metadata.MaxOrphans):]
+		o.OrphanedOffsets = offsets
 	}
 	o.Logs = rand.Text()[:8]
 	return nil
@@ -307,5 +311,5 @@ func (d *Dir) Recover(self quorum.Server) (quorum.Report, error) {
 	if err != nil {
 		return quorum.Report{}, err
 	}
-	return quorum.Recover(d.quorumDir(), self)
+	return quorum.Recover(d.quorumDir(), self, func(id metadata.PartitionID) int64 { return replica.StoredHighWatermark(d.Store, id) })
 }

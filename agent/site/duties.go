@@ -289,6 +289,7 @@ func (s *ReplicatedSite) register(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("register: %w", err)
 	}
+	isNewRun := putRun(s.store.State(), &r)
 	if err := s.repairLost(); err != nil {
 		return err
 	}
@@ -301,6 +302,9 @@ func (s *ReplicatedSite) register(ctx context.Context) error {
 	s.log.Info("registered with the site", "incarnation", want.incarnation)
 	err = s.Replicas.Registered(want.node, want.incarnation)
 	s.saveCursors(metadata.NewImage()) // new logs are filling now; without a cursor their records would get different producer IDs
+	if isNewRun {
+		_ = s.store.State().Sync(runsKey) // without it, a warning may need an operator; see withdrawReturned
+	}
 	return err
 }
 

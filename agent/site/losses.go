@@ -88,6 +88,7 @@ func (s *ReplicatedSite) reportLosses(ctx context.Context) error {
 		}
 		s.reportRollback(ctx)
 		s.withdrawLoss(ctx)
+		s.withdrawReturned(ctx)
 		known := s.Quorum.Image().Losses
 		for _, own := range s.ownLosses() {
 			i := slices.IndexFunc(known, func(l metadata.Loss) bool { return l.Cause == own.Cause && l.Store == own.Store })
@@ -157,10 +158,18 @@ func (s *ReplicatedSite) reportUnreplicated(ctx context.Context, isRecent bool) 
 	return err == nil
 }
 
+// lossesForOperator returns the site's losses, with one entry for all the disks that a recovery has left behind.
+func lossesForOperator(image *metadata.Image) (all []metadata.Loss) {
+	for _, l := range image.Losses {
+		all = append(all, l.WithoutDisk())
+	}
+	return slices.Compact(all)
+}
+
 // DismissLosses removes all losses from the site's metadata. It fails without a majority, unless there are none.
 func (s *ReplicatedSite) DismissLosses(ctx context.Context) error {
 	s.reportRollback(ctx) // otherwise it would reappear
-	losses := s.Image().Losses
+	losses := lossesForOperator(s.Image())
 	if len(losses) == 0 {
 		return nil
 	}

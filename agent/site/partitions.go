@@ -27,7 +27,7 @@ func (s *ReplicatedSite) describeCopies(d *api.Document, image *metadata.Image, 
 		d.Site.Members[i].Unreplicated = image.Members[d.Site.Members[i].ID].Unreplicated
 	}
 	isInStorage := func(l metadata.Loss) bool { return l.Store == diskID(s.store) && l.Cause != metadata.LossRolledBack }
-	d.Site.Losses = slices.DeleteFunc(slices.Clone(image.Losses), isInStorage)
+	d.Site.Losses = slices.DeleteFunc(lossesForOperator(image), isInStorage)
 }
 
 // describeUnacked adds the records that wait here for their leader.

@@ -80,20 +80,21 @@ func TestLossOfAdoptedStream(t *testing.T) {
 	s := newSite(t, "a", "b", "c")
 	s.do(s.adoption(1))
 	s.fence(1)
+	missing := s.diskOf("a")
 	s.replaceDisk("a")
 	s.decide(time.Minute)
 	if p := s.img.Partition(adopted); p.Leader != metadata.NoNode {
 		t.Fatalf("got %+v, want no leader", p)
 	}
 	s.do(metadata.Change{Elect: &metadata.Elect{Partition: adopted, Node: 1, PartitionEpoch: AnyEpoch, Unclean: true}})
-	loss := metadata.Loss{Cause: metadata.LossUncleanElection, Gateway: "a", Stream: "s", Records: 200}
+	loss := metadata.Loss{Cause: metadata.LossUncleanElection, Gateway: "a", Stream: "s", Records: 200, Missing: missing}
 	s.wantLosses(loss)
 	if p := s.img.Partition(adopted); p.UncleanEpoch != p.LeaderEpoch {
 		t.Errorf("got %+v, want the leader epoch as UncleanEpoch", p)
 	}
 
 	damaged := metadata.Loss{Cause: metadata.LossDamaged, Gateway: "b", Store: "1f", Records: 3}
-	seen := []metadata.Loss{loss, damaged}
+	seen := []metadata.Loss{loss.WithoutDisk(), damaged}
 	s.do(metadata.Change{PutLoss: &seen[1]})
 	damaged.Records++
 	s.do(metadata.Change{PutLoss: &damaged})
@@ -132,6 +133,21 @@ func TestLossOfUnreplicatedRecords(t *testing.T) {
 	}
 	s.do(metadata.Change{PutUnreplicated: &metadata.PutUnreplicated{Node: d.Node, Incarnation: d.Incarnation, Records: 7}})
 	s.do(metadata.Change{Fence: &metadata.Fence{Node: d.Node, Incarnation: d.Incarnation}})
+	missing := s.diskOf("d")
 	s.replaceDisk("d")
-	s.wantLosses(metadata.Loss{Cause: metadata.LossReplaced, Gateway: "d", Records: 7})
+	loss := metadata.Loss{Cause: metadata.LossReplaced, Gateway: "d", Records: 7, Missing: missing}
+	s.wantLosses(loss)
+
+	// The next disk fails too. The return of the first one must not end the warning.
+	s.do(metadata.Change{PutUnreplicated: &metadata.PutUnreplicated{Node: d.Node, Incarnation: s.img.Incarnation(d.Node), Records: 1}})
+	s.fence(d.Node)
+	r.StoreID = "third disk"
+	s.do(metadata.Change{Register: r})
+	s.do(metadata.Change{DismissLosses: &metadata.DismissLosses{Losses: []metadata.Loss{loss}}})
+	s.wantLosses(metadata.Loss{Cause: metadata.LossReplaced, Gateway: "d", Records: 8})
+}
+
+func (s *site) diskOf(name string) metadata.MissingDisk {
+	m, _ := s.img.Member(name)
+	return metadata.MissingDisk{Logs: m.Logs()}
 }

@@ -13,7 +13,7 @@ func (d *draft) recordDiskLoss(m *metadata.Member) {
 		return
 	}
 	if m.Unreplicated > 0 {
-		d.addUncertainLoss(metadata.Loss{Cause: metadata.LossReplaced, Gateway: m.Name, Records: m.Unreplicated})
+		d.addUncertainLoss(metadata.Loss{Cause: metadata.LossReplaced, Gateway: m.Name, Records: m.Unreplicated, Missing: metadata.MissingDisk{Logs: m.Logs()}})
 	}
 }
 
@@ -33,6 +33,7 @@ func (d *draft) putUnreplicated(x *metadata.PutUnreplicated) metadata.Result {
 // recordUncleanElection records a possible loss. p is the state of the partition before its unclean election.
 func (d *draft) recordUncleanElection(id metadata.PartitionID, p *metadata.PartitionState) {
 	loss := metadata.Loss{Cause: metadata.LossUncleanElection, Stream: metadata.Origin(id.Stream), Records: d.old.Drains[id].Backlog}
+	loss.Missing.Logs = d.old.CompleteLogs(p)
 	if last := slices.Concat(p.ISR, p.LastISR); len(last) > 0 {
 		loss.Gateway = d.old.NameOf(last[0])
 	}
@@ -43,13 +44,16 @@ func (d *draft) recordUncleanElection(id metadata.PartitionID, p *metadata.Parti
 }
 
 // addUncertainLoss adds a loss, merging its record count into an earlier loss of the same kind. The sum is
-// unknown if either count is.
+// unknown if either count is, and one disk can't disprove the loss of two.
 func (d *draft) addUncertainLoss(loss metadata.Loss) {
 	if i := indexOfLoss(d.img.Losses, loss); i >= 0 {
 		if earlier := d.img.Losses[i].Records; earlier > 0 && loss.Records > 0 {
 			loss.Records += earlier
 		} else {
 			loss.Records = 0
+		}
+		if d.img.Losses[i].Missing != loss.Missing {
+			loss = loss.WithoutDisk()
 		}
 	}
 	d.addLoss(loss)
@@ -58,20 +62,19 @@ func (d *draft) addUncertainLoss(loss metadata.Loss) {
 func indexOfLoss(all []metadata.Loss, l metadata.Loss) int {
 	return slices.IndexFunc(all, func(other metadata.Loss) bool {
 		other.Records = l.Records
-		return other == l
+		return other.WithoutDisk() == l.WithoutDisk()
 	})
 }
 
-// addLoss adds a loss, or replaces the entry that differs from it only in Records. If the list is full, the
-// oldest entry is dropped; the warning remains either way.
+// addLoss adds a loss, or replaces the entry of the same kind.
 func (d *draft) addLoss(l metadata.Loss) {
-	all := slices.Clone(d.img.Losses)
-	if i := indexOfLoss(all, l); i >= 0 {
-		all[i] = l
-	} else {
-		all = append(all, l)
+	i := indexOfLoss(d.img.Losses, l)
+	if i < 0 {
+		d.img.Losses = metadata.AppendLoss(d.img.Losses, l)
+		return
 	}
-	d.img.Losses = all[max(0, len(all)-metadata.MaxLosses):]
+	d.img.Losses = slices.Clone(d.img.Losses)
+	d.img.Losses[i] = l
 }
 
 // putLoss stores a loss that a gateway discovered on its disk or by comparing its raft log.
@@ -89,7 +92,9 @@ func (d *draft) putLoss(l *metadata.Loss) metadata.Result {
 }
 
 func (d *draft) dismissLosses(x *metadata.DismissLosses) metadata.Result {
-	d.img.Losses = slices.DeleteFunc(slices.Clone(d.img.Losses), func(l metadata.Loss) bool { return slices.Contains(x.Losses, l) })
+	d.img.Losses = slices.DeleteFunc(slices.Clone(d.img.Losses), func(l metadata.Loss) bool {
+		return slices.Contains(x.Losses, l) || slices.Contains(x.Losses, l.WithoutDisk())
+	})
 	if len(d.img.Losses) == 0 {
 		d.img.Losses = nil
 	}

@@ -236,7 +236,7 @@ type PutUnreplicated struct {
 }
 
 // DismissLosses removes the listed entries from Image.Losses. An entry that has changed since the operator
-// saw it is kept.
+// saw it is kept. A listed entry without Loss.Missing stands for any disk.
 type DismissLosses struct {
 	Losses []Loss `msgpack:"losses"`
 }

@@ -207,7 +207,7 @@ const (
 )
 
 // Loss records that acknowledged records were, or may have been, lost. The site keeps it until an operator
-// dismisses it, so it outlives the disk and the gateway concerned.
+// dismisses it or a gateway disproves it, so it outlives the disk and the gateway concerned.
 type Loss struct {
 	Cause   LossCause `json:"reason" msgpack:"cause"`
 	Gateway string    `json:"gateway" msgpack:"gateway"`
@@ -216,10 +216,37 @@ type Loss struct {
 	// Records is the number of lost records: a lower bound if the loss is certain, and an upper bound
 	// otherwise. It is 0 if unknown.
 	Records int64 `json:"records" msgpack:"records"`
+	// Missing is the disk whose return disproves a possible loss. It is zero if there is none.
+	Missing MissingDisk `json:"-" msgpack:"missing,omitempty"`
+}
+
+// MissingDisk describes a disk that a site has continued without.
+type MissingDisk struct {
+	Logs Logs `msgpack:"logs"` // its last registration that the site knows of
+	// MinOffsets is a lower bound for the sum of its end offsets, without reserved streams. It reveals a copy that was made
+	// while the gateway was running.
+	MinOffsets int64 `msgpack:"min_offsets,omitempty"`
+}
+
+// WithoutDisk returns l as an operator sees it, and as earlier versions store it.
+func (l Loss) WithoutDisk() Loss {
+	l.Missing = MissingDisk{}
+	return l
 }
 
 // MaxLosses limits Image.Losses.
 const MaxLosses = 64
+
+// AppendLoss returns a copy of all with l added. If the list is full, the oldest entry is dropped. The next one then
+// stands for it, so no disk can disprove that one.
+func AppendLoss(all []Loss, l Loss) []Loss {
+	all = append(slices.Clone(all), l)
+	if len(all) > MaxLosses {
+		all = all[1:]
+		all[0] = all[0].WithoutDisk()
+	}
+	return all
+}
 
 // Image is the site's metadata as of some change. A published image is never modified; see Clone.
 type Image struct {

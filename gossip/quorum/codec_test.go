@@ -54,7 +54,8 @@ func TestImageEncoding(t *testing.T) {
 // Snapshots of all versions can be read.
 func TestImageVersions(t *testing.T) {
 	img := testImage()
-	img.Losses = []metadata.Loss{{Cause: metadata.LossDamaged, Gateway: "a", Store: "1f", Stream: "one", Records: 3}}
+	img.Losses = []metadata.Loss{{Cause: metadata.LossDamaged, Gateway: "a", Store: "1f", Stream: "one", Records: 3,
+		Missing: metadata.MissingDisk{Logs: metadata.Logs{Store: "2e", Incarnation: 4}, MinOffsets: 5}}}
 	img.Clocks["boot"] = metadata.Clock{Node: 1, BootAt: 5, Index: 3}
 	img.Drains[metadata.PartitionID{Stream: "two"}] = metadata.Drain{LeaderEpoch: 3, Cursor: []byte("c"), Node: 1, Epoch: 7, Seq: 9, Backlog: 500}
 	img.Generation, img.Salt = 1, 2

@@ -161,11 +161,12 @@ func Supersedes(newer, older string) bool {
 // cannot continue with the old metadata. After Forget, such a gateway joins the new site and keeps its
 // records.
 //
-// If the gateway is a standby, Recover promotes it: see [controller.Promote] and [Supersedes].
+// If the gateway is a standby, Recover promotes it: see [controller.Promote] and [Supersedes]. highWatermark returns
+// the last one that the gateway knows of, or 0.
 //
 // Recover returns the same errors as [Inspect]. It also fails if the gateway does not belong to a site or
 // raft.db cannot be written.
-func Recover(dir string, self Server) (Report, error) {
+func Recover(dir string, self Server, highWatermark func(metadata.PartitionID) int64) (Report, error) {
 	before, err := Inspect(dir)
 	if err != nil {
 		return before, err
@@ -183,7 +184,7 @@ func Recover(dir string, self Server) (Report, error) {
 	if promotes {
 		before.NewSite = promotedID(before.Site)
 	}
-	m := &recoveryMachine{stateMachine: newStateMachine(nil, &retry.Watchers{}, slog.New(slog.DiscardHandler)), site: before.NewSite, name: self.Name, promotes: promotes}
+	m := &recoveryMachine{stateMachine: newStateMachine(nil, &retry.Watchers{}, slog.New(slog.DiscardHandler)), site: before.NewSite, name: self.Name, promotes: promotes, highWatermark: highWatermark}
 	c := raftConfig(&Config{Name: self.Name, Profile: Wired(), Logger: slog.New(slog.DiscardHandler)})
 	_, inmem := raft.NewInmemTransport(raft.ServerAddress(self.Address))
 	err = raft.RecoverCluster(c, m, s, s, snapshots{s}, inmem, toRaftConfiguration([]Server{self}))
@@ -202,6 +203,8 @@ type recoveryMachine struct {
 	site     string
 	name     string // the surviving gateway
 	promotes bool   // it is a standby
+
+	highWatermark func(metadata.PartitionID) int64
 }
 
 // Snapshot implements raft.FSM.
@@ -212,8 +215,9 @@ func (r *recoveryMachine) Snapshot() (raft.FSMSnapshot, error) {
 	img := r.stateMachine.image.Load().Clone()
 	img.Site = r.site
 	if len(img.Members) > 2 || r.promotes { // the others were a majority and may have acknowledged records that this metadata does not reflect
-		img.Losses = append(slices.Clip(img.Losses), metadata.Loss{Cause: metadata.LossRecovered, Gateway: r.name})
-		img.Losses = img.Losses[max(0, len(img.Losses)-metadata.MaxLosses):]
+		for _, disk := range r.missingDisks(img) {
+			img.Losses = metadata.AppendLoss(img.Losses, metadata.Loss{Cause: metadata.LossRecovered, Gateway: r.name, Missing: disk})
+		}
 	}
 	for name, st := range img.Streams {
 		st = st.Clone()
@@ -229,6 +233,31 @@ func (r *recoveryMachine) Snapshot() (raft.FSMSnapshot, error) {
 		img = controller.Promote(img, r.name)
 	}
 	return imageSnapshot{img}, nil
+}
+
+// missingDisks describes the disks of the other gateways. The result has at least one entry.
+func (r *recoveryMachine) missingDisks(img *metadata.Image) (disks []metadata.MissingDisk) {
+	for _, node := range slices.Sorted(maps.Keys(img.Members)) {
+		if m := img.Members[node]; m.Name != r.name {
+			disks = append(disks, metadata.MissingDisk{Logs: m.Logs(), MinOffsets: r.minOffsets(img, node)})
+		}
+	}
+	if len(disks) == 0 { // the primary had not registered
+		return []metadata.MissingDisk{{}}
+	}
+	return disks
+}
+
+// minOffsets returns metadata.MissingDisk.MinOffsets. An in-sync replica has all records below the high watermark.
+func (r *recoveryMachine) minOffsets(img *metadata.Image, node metadata.NodeID) (sum int64) {
+	for name, stream := range img.Streams {
+		for i := range stream.Partitions {
+			if !metadata.IsReserved(name) && stream.Partitions[i].InISR(node) {
+				sum += r.highWatermark(metadata.PartitionID{Stream: name, Partition: int32(i)})
+			}
+		}
+	}
+	return sum
 }
 
 // Forget removes a stopped gateway from its site by deleting raft.db, even if the file is corrupt. The

@@ -56,7 +56,7 @@ func TestRecover(t *testing.T) {
 			t.Errorf("lost partitions with %v: got %v, want kept/0", others, lost)
 		}
 
-		r, err = Recover(old["a"].dir, Server{Name: "a", Address: old["a"].addr})
+		r, err = Recover(old["a"].dir, Server{Name: "a", Address: old["a"].addr}, highWatermarks(0))
 		if err != nil || r.NewSite == "" || r.NewSite == id {
 			t.Fatalf("got %+v, %v, want a new site ID", r, err)
 		}
@@ -92,10 +92,12 @@ func TestPromote(t *testing.T) {
 			s.nodes["a"].crash()
 		}
 
-		r, err := Recover(b.dir, Server{Name: "b", Address: b.addr})
+		r, err := Recover(b.dir, Server{Name: "b", Address: b.addr}, highWatermarks(7))
 		if err != nil || !Supersedes(r.NewSite, r.Site) {
 			t.Fatalf("got %+v, %v; want a site ID that supersedes the previous one", r, err)
 		}
+		primary, _ := r.Image.Member("a")
+		missing := metadata.MissingDisk{Logs: primary.Logs(), MinOffsets: 7 * int64(len(r.Image.Streams["kept"].Partitions))}
 		r, err = Inspect(b.dir)
 		if err := errors.Join(err, controller.ValidateImage(r.Image)); err != nil {
 			t.Fatal(err)
@@ -103,7 +105,7 @@ func TestPromote(t *testing.T) {
 		if leader := r.Image.NameOf(r.Image.Streams["kept"].Partitions[0].Leader); leader != "b" || len(r.Members) != 1 {
 			t.Errorf("got the leader %s and the members %v, want only b", leader, r.Members)
 		}
-		if want := []metadata.Loss{{Cause: metadata.LossRecovered, Gateway: "b"}}; !slices.Equal(r.Image.Losses, want) {
+		if want := []metadata.Loss{{Cause: metadata.LossRecovered, Gateway: "b", Missing: missing}}; !slices.Equal(r.Image.Losses, want) {
 			t.Errorf("got the losses %v, want %v", r.Image.Losses, want)
 		}
 
@@ -141,7 +143,11 @@ func TestRecoverWithoutSite(t *testing.T) {
 		t.Error("Inspect opened a store that is in use")
 	}
 	s.close()
-	if _, err := Recover(dir, Server{Name: "a", Address: "a:1"}); err == nil {
+	if _, err := Recover(dir, Server{Name: "a", Address: "a:1"}, highWatermarks(0)); err == nil {
 		t.Error("Recover succeeded without a site")
 	}
+}
+
+func highWatermarks(offset int64) func(metadata.PartitionID) int64 {
+	return func(metadata.PartitionID) int64 { return offset }
 }

@@ -120,6 +120,7 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 		must(t, err)
 		return v.Lost == 0
 	}, "the records that only the lost gateway had to reach the upstream")
+	awaitState(t, others[0], "the end of the warning", func(d *api.Document) bool { return !mayHaveLost(d) })
 	v, err := s.Upstream.Compare(ctx, s.Ledger, stream)
 	must(t, err)
 	for _, f := range v.Faults {

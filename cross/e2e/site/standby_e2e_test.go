@@ -143,7 +143,7 @@ func TestPromoteStandby(t *testing.T) {
 }
 
 // The standby was off while the primary acknowledged records, and drained some of them. The site reports a
-// possible loss, and the rest arrives when the primary's disk returns. By then that gateway has restarted
+// possible loss until the primary's disk has returned and the rest has arrived. By then that gateway has restarted
 // alone several times, so its Raft term is ahead of the site's.
 func TestPromoteStaleStandby(t *testing.T) {
 	p := startPair(t, "")
@@ -167,13 +167,19 @@ func TestPromoteStaleStandby(t *testing.T) {
 	if examineUpstream(t, p.Site).Lost.Count == 0 {
 		t.Fatal("the standby lacks no records, so the test proves nothing")
 	}
-	awaitState(t, p.primary, "a warning", func(d *api.Document) bool {
-		return slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.RecordsMaybeLost })
-	})
+	awaitState(t, p.primary, "a warning", mayHaveLost)
 
 	must(t, p.standby.Start(t.Context()))
 	p.awaitRoles()
+	awaitState(t, p.primary, "the end of the warning", func(d *api.Document) bool { return !mayHaveLost(d) })
+	if lost := examineUpstream(t, p.Site).Lost.Count; lost > 0 {
+		t.Errorf("the warning has ended, but %d records are missing upstream", lost)
+	}
 	p.checkDelivered()
+}
+
+func mayHaveLost(d *api.Document) bool {
+	return slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.RecordsMaybeLost })
 }
 
 // An operator mistakes a cut cable for a dead primary. Both gateways acknowledge and drain, and become one site
