@@ -384,6 +384,7 @@ func (s *ReplicatedSite) gossipUpdate() func(*gossip.Meta) {
 	_, incarnation := s.Registration()
 	uplink := s.uplink.UplinkState()
 	isStopped := s.cfg.Health.HasOwn(api.DrainStopped)
+	sendingOrphans := streamBits(s.uplink.SendingOrphans()...)
 	deadLetters := s.uplink.DeadLettered()
 	free, _ := vfs.OS.Free(s.config.Gateway.Data) // 0 if unknown
 	free = free >> diskFreeShift << diskFreeShift
@@ -394,6 +395,7 @@ func (s *ReplicatedSite) gossipUpdate() func(*gossip.Meta) {
 	noMajority := s.CheckMajority() != nil
 	return func(m *gossip.Meta) {
 		m.DrainStopped = isStopped
+		m.SendingOrphans = sendingOrphans
 		m.NoMajority = noMajority
 		m.HasDeadLetters = deadLetters > 0
 		m.SiteID = formed

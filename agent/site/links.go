@@ -2,11 +2,11 @@ package site
 
 import (
 	"context"
+	"hash/crc32"
 	"slices"
 	"sync"
 	"time"
 
-	"cistern/bridge/status"
 	"cistern/gossip"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -66,16 +66,21 @@ func (s *ReplicatedSite) cannotLead(n metadata.NodeID) bool {
 	})
 }
 
-// PeerDrain returns a gateway's uplink state according to gossip, and whether its drain has stopped. The uplink
-// of a gateway that is not alive is status.UplinkDown.
-func (s *ReplicatedSite) PeerDrain(n metadata.NodeID) (uplink string, stopped bool) {
+// PeerSends reports whether a gateway is alive, and is sending records of an orphaned stream according to gossip.
+func (s *ReplicatedSite) PeerSends(n metadata.NodeID, orphaned string) bool {
 	name := s.Quorum.Image().NameOf(n)
-	for _, m := range s.presentMembers() {
-		if m.Name == name {
-			return m.Meta.Uplink, m.Meta.DrainStopped
-		}
+	return slices.ContainsFunc(s.presentMembers(), func(m gossip.Member) bool {
+		return m.Name == name && m.Meta.SendingOrphans&streamBits(orphaned) != 0
+	})
+}
+
+// streamBits returns the value for gossip.Meta.SendingOrphans, where the names would not fit. If two streams share a bit,
+// newer records may wait until both are drained.
+func streamBits(streams ...string) (bits uint64) {
+	for _, name := range streams {
+		bits |= 1 << (crc32.ChecksumIEEE([]byte(name)) % 64)
 	}
-	return status.UplinkDown, false
+	return bits
 }
 
 // presentMembers returns the gateways that gossip considers alive, including this one.

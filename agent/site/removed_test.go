@@ -37,10 +37,11 @@ func openDir(t *testing.T) Dir {
 // fakeGateway is the rest of a gateway.
 type fakeGateway struct{ isDiskLow, mayRollBack bool }
 
-func (g fakeGateway) IsLow() bool       { return g.isDiskLow }
-func (fakeGateway) IsFull() bool        { return false }
-func (fakeGateway) UplinkState() string { return "" }
-func (fakeGateway) DeadLettered() int64 { return 0 }
+func (g fakeGateway) IsLow() bool            { return g.isDiskLow }
+func (fakeGateway) IsFull() bool             { return false }
+func (fakeGateway) UplinkState() string      { return "" }
+func (fakeGateway) SendingOrphans() []string { return nil }
+func (fakeGateway) DeadLettered() int64      { return 0 }
 
 func (g fakeGateway) State() (s configdata.State) {
 	if g.mayRollBack {

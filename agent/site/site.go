@@ -41,6 +41,7 @@ type DiskQuota interface {
 // Uplink is implemented by uplink.Upstream, where the methods are documented.
 type Uplink interface {
 	UplinkState() string
+	SendingOrphans() []string
 	DeadLettered() (records int64)
 }
 
@@ -79,7 +80,7 @@ type Membership interface {
 	api.Gateways
 	Alive() []string
 	Members() []api.Member
-	PeerDrain(metadata.NodeID) (uplink string, stopped bool)
+	PeerSends(n metadata.NodeID, orphaned string) bool
 	PeersWithUplink(state string) int
 	IsAnyDiskLow() bool
 	CheckLarge(batchBytes int) error

@@ -9,7 +9,6 @@ import (
 	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/agent/part"
-	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/controller/standalone"
 	"cistern/gossip/metadata"
@@ -99,7 +98,7 @@ func (standaloneSite) Registration() (metadata.NodeID, uint64) {
 
 func (s standaloneSite) Alive() []string                                { return []string{s.name} }
 func (s standaloneSite) Members() []api.Member                          { return []api.Member{{Name: s.name, Self: true}} }
-func (standaloneSite) PeerDrain(metadata.NodeID) (string, bool)         { return status.UplinkDown, false }
+func (standaloneSite) PeerSends(metadata.NodeID, string) bool           { return false }
 func (standaloneSite) PeersWithUplink(string) int                       { return 0 }
 func (standaloneSite) IsAnyDiskLow() bool                               { return false }
 func (standaloneSite) GatewayOf(string) string                          { return "" }

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
-	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
@@ -30,18 +29,19 @@ import (
 type Orphans struct {
 	cfg      Config
 	cursors  *Cursors
+	own      ownDrain
 	rejected map[string]bool           // orphaned streams that the site would not adopt; only Update uses it
 	drained  map[string]*drainedStream // adopted streams without a backlog; only Update uses it
 
-	mu         sync.Mutex
-	offering   string                             // the stream that offer is handing over, and that therefore has no drain
-	image      *metadata.Image                    // the image from which pending was computed
-	pending    []metadata.PartitionID             // adopted partitions with a backlog
-	stuckSince map[metadata.PartitionID]time.Time // see orphanWaitTimeout
+	mu       sync.Mutex
+	offering string          // the stream that offer is handing over, and that therefore has no drain
+	image    *metadata.Image // the image from which pending was computed
+	pending  []string        // adopted streams with a backlog
+	timers   stallTimers
 }
 
-func newOrphans(cfg Config, cursors *Cursors) *Orphans {
-	return &Orphans{cfg: cfg, cursors: cursors, rejected: map[string]bool{}, drained: map[string]*drainedStream{}, stuckSince: map[metadata.PartitionID]time.Time{}}
+func newOrphans(cfg Config, cursors *Cursors, own ownDrain) *Orphans {
+	return &Orphans{cfg: cfg, cursors: cursors, own: own, rejected: map[string]bool{}, drained: map[string]*drainedStream{}, timers: stallTimers{}}
 }
 
 // Run calls Update repeatedly until ctx is canceled.
@@ -55,6 +55,7 @@ func (o *Orphans) Run(ctx context.Context) error {
 			lastError = err.Error()
 			o.cfg.Logger.Warn("orphaned records can't be replicated or drained yet; trying again", "error", err)
 		}
+		o.updateTimers()
 		select {
 		case <-ctx.Done():
 			return nil
@@ -330,59 +331,4 @@ func (d *drainedStream) isExpired(s *metadata.StreamState, local localCopies, no
 	}
 	retention := s.Config.RetentionTime
 	return !local.isPartial || (retention > 0 && now.Sub(d.since) >= retention) // other gateways may still have records
-}
-
-// orphanWaitTimeout is how long newer records wait for older ones that can't be drained even though this
-// gateway's uplink works. It is long enough for an election, for a command to resume both, or for moving
-// their drain to a gateway with an uplink.
-const orphanWaitTimeout = time.Minute
-
-// AwaitsOlder implements drain.Config.AwaitsOlder. A partition waits for all partitions of older adopted
-// streams with the same origin, since the number of partitions may differ. It does not wait long for one that
-// is paused or stuck.
-func (o *Orphans) AwaitsOlder(p metadata.PartitionID) bool {
-	offering, image, pending := o.older()
-	waits := drain.IsOlderStream(offering, p.Stream)
-	for _, older := range pending { // check all of them, so that their timeouts run concurrently
-		if drain.IsOlderStream(older.Stream, p.Stream) && o.canDrain(image, older) {
-			waits = true
-		}
-	}
-	return waits
-}
-
-// older returns the orphans that newer records may have to wait for.
-func (o *Orphans) older() (offering string, image *metadata.Image, pending []metadata.PartitionID) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if image := o.cfg.Quorum.Image(); image != o.image {
-		o.image = image
-		o.pending = nil
-		maps.DeleteFunc(o.stuckSince, func(id metadata.PartitionID, _ time.Time) bool { return image.Drains[id].Backlog == 0 })
-		for id, x := range image.Drains {
-			if x.Backlog > 0 {
-				o.pending = append(o.pending, id)
-			}
-		}
-	}
-	return o.offering, o.image, o.pending
-}
-
-// canDrain reports whether the drain of an adopted partition is making progress, or may do so soon.
-func (o *Orphans) canDrain(image *metadata.Image, p metadata.PartitionID) bool {
-	self, _ := o.cfg.Replicas.Self()
-	drainer, _, _ := image.Drainer(p)
-	ownUplink, _ := o.cfg.Site.PeerDrain(self)
-	uplink, stopped := o.cfg.Site.PeerDrain(drainer)
-	working := uplink == status.UplinkUp && !stopped && !drain.IsPaused(image.Drains[p].Cursor)
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if working || ownUplink != status.UplinkUp { // without an uplink, waiting costs nothing
-		delete(o.stuckSince, p)
-		return true
-	}
-	if _, ok := o.stuckSince[p]; !ok {
-		o.stuckSince[p] = time.Now()
-	}
-	return time.Since(o.stuckSince[p]) < orphanWaitTimeout
 }

@@ -46,6 +46,14 @@ func (u *Upstream) UplinkState() string {
 	return uplink.State
 }
 
+// SendingOrphans is [drain.Drainer.SendingOrphans], or nil without an uplink.
+func (u *Upstream) SendingOrphans() []string {
+	if u.Drain == nil {
+		return nil
+	}
+	return u.Drain.SendingOrphans()
+}
+
 // DeadLettered returns the number of records in this gateway's dead-letter queue.
 func (u *Upstream) DeadLettered() (records int64) {
 	for _, n := range u.dlq.partitions() {

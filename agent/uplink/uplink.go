@@ -66,7 +66,7 @@ type Site interface {
 	EffectiveConfig(metadata.StreamConfig) metadata.StreamConfig
 	IsOutside() bool
 	PeersWithDeadLetters() []string
-	PeerDrain(metadata.NodeID) (uplink string, stopped bool)
+	PeerSends(n metadata.NodeID, orphaned string) bool
 	PeersWithUplink(state string) int
 	CheckMajority() error
 	Propose(context.Context, metadata.Change) (metadata.Result, error)
@@ -109,7 +109,7 @@ func Open(c Config) (*Upstream, error) {
 func newUpstream(c Config) *Upstream {
 	o := &Upstream{cfg: c, config: c.File, store: c.Store, site: c.Site, log: c.Logger, dlq: new(dlq), replaying: make(chan struct{}, 1)}
 	o.Cursors = newCursors(c)
-	o.Orphans = newOrphans(c, o.Cursors)
+	o.Orphans = newOrphans(c, o.Cursors, o)
 	o.Retirer = newRetirer(c, o.Cursors)
 	return o
 }
@@ -283,7 +283,7 @@ func (u *Upstream) drainConfig() drain.Config {
 		Sink: u.sink, State: u.Cursors, DLQ: u.dlq, Limiter: u.limiter,
 		Shaper: rebatch.New(rebatch.Config{BootAt: u.cfg.Time.BootAt}), ExpectsTime: u.cfg.Time.ExpectsTime,
 		Linger: u.config.Uplink.Linger, Envelope: u.config.Uplink.Envelope, AddsIDs: u.config.MQTT.HasHeader(record.HeaderID), Logger: u.log,
-		CutOff: u.Cursors.IsCutOff, AwaitsOlder: u.Orphans.AwaitsOlder, Repairer: u.cfg.Replicas.Repairer(),
+		CutOff: u.Cursors.IsCutOff, AwaitsOlder: u.Orphans.AwaitsOlder, IsStalled: u.Orphans.IsStalled, Repairer: u.cfg.Replicas.Repairer(),
 		LaneFor:              func(stream string) string { return u.stream(metadata.Origin(stream)).Lane },
 		IsUndeclared:         u.Retirer.IsUndeclaredHere,
 		OnRestamped:          u.addRestamped,

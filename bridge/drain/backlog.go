@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"cistern/bridge/status"
+	"cistern/gossip/metadata"
 )
 
 // The backlog follows a sawtooth pattern: it rises while a batch lingers or is in flight, and drops when the
@@ -119,6 +120,9 @@ type growthTracker struct {
 
 	failure  string
 	failedAt time.Time
+
+	ackedAt    time.Time
+	unanswered int // attempts since then that have ended with batches in flight, not counting those before an outage
 }
 
 // addLow records a low point. underway is the part of the backlog to exclude from it.
@@ -193,6 +197,9 @@ func (f *flow) markRetrying() {
 	defer f.mu.Unlock()
 	now := time.Now()
 	f.account(now)
+	if f.work.inFlight > 0 && f.work.position == f.cursor.Position {
+		f.growth.unanswered++
+	}
 	f.work = work{activity: retrying, accounted: now, position: f.cursor.Position}
 }
 
@@ -239,6 +246,8 @@ func (a *attempt) markWaiting() {
 	a.work = next
 	if acked > 0 {
 		a.growth.acked += acked
+		a.growth.ackedAt = now
+		a.growth.unanswered = 0
 		backlog, _, _ := a.measure(now, hw)
 		a.growth.addLow(now, backlog, 0)
 	}
@@ -252,6 +261,48 @@ func (a *attempt) waitsFor() activity {
 		return awaitingAck
 	}
 	return idle
+}
+
+// recentAck covers the time between an acknowledgment and the next batch.
+const recentAck = 5 * time.Second
+
+// SendingOrphans returns the orphaned streams that are being drained as fast as the uplink and its limits allow, even if
+// that means that their cursors do not move for minutes. It may list a stream more than once.
+func (d *Drainer) SendingOrphans() []string {
+	d.mu.Lock()
+	all := slices.Clone(d.ordered)
+	d.mu.Unlock()
+	var sending, queued []string
+	for _, p := range all {
+		if sends, awaitsMemory := p.uplinkUse(); sends {
+			sending = append(sending, p.id.Stream)
+		} else if awaitsMemory {
+			queued = append(queued, p.id.Stream)
+		}
+	}
+	if len(sending) == 0 { // the memory may be held by a read that hangs
+		return nil
+	}
+	return slices.DeleteFunc(append(sending, queued...), func(stream string) bool { return !metadata.IsOrphan(stream) })
+}
+
+// uplinkUse reports whether the partition is sending, or else waiting for the memory that other ones use for that.
+func (p *partition) uplinkUse() (sends, awaitsMemory bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	sends = time.Since(p.growth.ackedAt) < recentAck
+	mayBeAnswered := p.growth.unanswered <= 1 // on a slow link one timeout is normal, and the next request gets more time
+	for i, f := range append(slices.Clone(p.older), p.live) {
+		switch w := &f.work; {
+		case w.activity == paced || p.reportedState(f, i) == status.DrainPaced:
+			sends = true
+		case w.activity == awaitingAck && w.inFlight > 0:
+			sends = sends || mayBeAnswered
+		case w.activity == awaitingAck:
+			awaitsMemory = true
+		}
+	}
+	return sends, awaitsMemory
 }
 
 // measure brings the totals up to date. It returns the backlog of all flows below the high watermark hw, the
@@ -293,6 +344,9 @@ func (p *partition) sampleBacklog(held, outage bool) {
 	defer p.mu.Unlock()
 	now := time.Now()
 	backlog, underway, waited := p.measure(now, hw)
+	if outage {
+		p.growth.unanswered = 0
+	}
 	switch {
 	case held || p.paused || backlog == 0:
 		clear(p.growth.trends[:])

@@ -30,6 +30,9 @@ type Config struct {
 	// another gateway. In strict order, the partition waits for them. It is called before each batch and may
 	// be nil.
 	AwaitsOlder func(metadata.PartitionID) bool
+	// IsStalled reports whether an orphaned stream has made no progress for so long that newer records should stop
+	// waiting for it. It is called every second while they wait, and may be nil.
+	IsStalled func(stream string) bool
 
 	// IsUndeclared reports whether a stream has been removed from the config. Its backlog is still sent, but
 	// without one its flows don't contact the upstream. It may be nil.
@@ -98,6 +101,9 @@ func (c Config) withDefaults() Config {
 	}
 	if c.AwaitsOlder == nil {
 		c.AwaitsOlder = func(metadata.PartitionID) bool { return false }
+	}
+	if c.IsStalled == nil {
+		c.IsStalled = func(string) bool { return false }
 	}
 	if c.IsUndeclared == nil {
 		c.IsUndeclared = func(string) bool { return false }

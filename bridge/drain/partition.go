@@ -264,7 +264,9 @@ func (d *Drainer) hasPendingOlderLog(id metadata.PartitionID) bool {
 	partitions := slices.Clone(d.ordered)
 	requestedChecks := d.requestedChecks
 	d.mu.Unlock()
-	return slices.ContainsFunc(partitions, func(o *partition) bool { return isOlder(o.id, id) && o.hasPendingWork(requestedChecks) })
+	return slices.ContainsFunc(partitions, func(o *partition) bool {
+		return isOlder(o.id, id) && o.hasPendingWork(requestedChecks) && !d.cfg.IsStalled(o.id.Stream)
+	})
 }
 
 // isOlder reports whether o is an older log of partition p.

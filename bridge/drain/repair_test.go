@@ -267,3 +267,35 @@ func TestBadReadIsNoGap(t *testing.T) {
 		wantBases(t, "after it", b.respondAll(), 10, 20)
 	})
 }
+
+// An orphaned log that can't be read holds up the newer one only until Config.IsStalled says so.
+func TestNewerLogPassesStalledOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		damaged := newDamagedLog(newFakeLog(t, 1000, 3), repair.InProgress, 1010)
+		damaged.unreadable = true
+		log := newFakeLog(t, 0, 1)
+		stalledAt := time.Now().Add(time.Minute)
+		sink := &fakeSink{fail: errors.New("uplink is down")}
+		b := startDrainWith(t, log, nil, ProducerSession{}, Config{Sink: sink, Repairer: damaged, IsStalled: func(string) bool { return time.Now().After(stalledAt) }})
+		<-b.Remove(testPartition)
+		if err := errors.Join(b.Add(damagedOrphan{damaged}, ProducerSession{Epoch: EpochOrphaned}), b.Add(log, ProducerSession{})); err != nil {
+			t.Fatal(err)
+		}
+		sink.setError(nil)
+		time.Sleep(10 * time.Second)
+		wantBases(t, "at first", b.respondAll(), 1000)
+		time.Sleep(40 * time.Second)
+		wantBases(t, "while it is not stalled", b.respondAll())
+		if got := b.SendingOrphans(); len(got) > 0 {
+			t.Errorf("%v counts as being sent while it can't be read", got)
+		}
+		time.Sleep(20 * time.Second)
+		wantBases(t, "once it is stalled", b.respondAll(), 0)
+	})
+}
+
+type damagedOrphan struct{ *damagedLog }
+
+func (l damagedOrphan) Partition() metadata.PartitionID {
+	return orphanedLog{digits: "00000001"}.Partition()
+}

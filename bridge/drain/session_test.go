@@ -319,6 +319,31 @@ func TestOrphanedLogsDrainFirst(t *testing.T) {
 	})
 }
 
+// An orphaned log counts as being sent while it is paced or a batch is in flight, unless the upstream keeps failing it.
+func TestSendingOrphans(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		limiter, now := nightLimiter(t)
+		b := startDrainOf(t, orphanedLog{newFakeLog(t, 0, 3), "00000001"}, newFakeState(nil), ProducerSession{Epoch: EpochOrphaned}, Config{Limiter: limiter, Now: now})
+		check := func(when string, after time.Duration, want bool) {
+			t.Helper()
+			time.Sleep(after)
+			if got := b.SendingOrphans(); (len(got) > 0) != want {
+				t.Errorf("%s: got %v, want it listed: %t", when, got, want)
+			}
+		}
+		check("outside the schedule", time.Hour, true)
+		check("with a batch in flight", 61*time.Minute, true)
+		fail(b.sink.take(), errors.New("timeout"))
+		check("after one timeout", time.Minute, true)
+		fail(b.sink.take(), errors.New("timeout"))
+		check("after two", time.Minute, false)
+		b.respond(b.sink.take())
+		check("after an acknowledgment", time.Minute, true)
+		b.respondAll()
+		check("once it is drained", time.Minute, false)
+	})
+}
+
 // TestManyOrphanedLogs checks that a gateway that has changed sites many times drains new records promptly
 // after a restart, even though each of its older logs first checks that the upstream still has its records.
 func TestManyOrphanedLogs(t *testing.T) {

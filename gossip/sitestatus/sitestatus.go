@@ -51,6 +51,7 @@ type Meta struct {
 	DiskLow           bool   `msgpack:"lo,omitempty" json:"-"`                             // it may soon run out of space for its backlog
 	FullLanes         uint8  `msgpack:"fu,omitempty" json:"-"`                             // bit i is set if lane metadata.Lanes[i] has no space for more backlog
 	DrainStopped      bool   `msgpack:"ds,omitempty" json:"drain_stopped"`                 // the records that it drains are not reaching the upstream
+	SendingOrphans    uint64 `msgpack:"so,omitempty" json:"-"`                             // a bit, by hash, for each orphaned stream that waits only for its uplink
 	HasDeadLetters    bool   `msgpack:"sa,omitempty" json:"has_dead_letters"`              // its dead-letter queue holds records that the upstream rejected
 	Keys              string `msgpack:"k,omitempty" json:"keys"`                           // fingerprint prefixes of the site keys that it accepts
 	NoMajority        bool   `msgpack:"nm,omitempty" json:"-"`                             // it has no raft leader because too few voters are reachable
