@@ -97,6 +97,7 @@ type Partition struct {
 	StartOffset    int64   `json:"start_offset"`
 	HighWatermark  int64   `json:"high_watermark"`
 	EndOffset      int64   `json:"end_offset"`
+	MaybeAcked     int64   `json:"records_maybe_acked,omitempty"` // above the local high watermark, but possibly acknowledged; Backlog includes the undrained ones
 	Dropped        int64   `json:"records_dropped"`
 	NewlyDropped   int64   `json:"records_newly_dropped,omitempty"` // since `cistern dismiss`
 	DroppedSeconds float64 `json:"dropped_seconds"`                 // gateway uptime since the last drop, summed across restarts
@@ -142,7 +143,7 @@ type Backlog struct {
 	Records       int64   `json:"records"`
 	Bytes         int64   `json:"bytes"`               // estimated from the partition's mean record size
 	OldestSeconds float64 `json:"oldest_seconds"`      // age of the first batch according to its timestamp; -1 if there is none
-	AtMost        bool    `json:"at_most,omitempty"`   // upper bounds: the upstream has not been asked since a crash or failover, and may have some of the records
+	AtMost        bool    `json:"at_most,omitempty"`   // upper bounds: after a crash or failover, some of the records may be upstream already, or unacknowledged
 	Lingering     int64   `json:"lingering,omitempty"` // how many of the records are on their way, and merely wait for uplink.linger
 }
 

@@ -119,11 +119,10 @@ type Replication struct {
 	Followers       []Follower    `json:"followers,omitempty"`        // nil unless Role is leader
 	MissingRecords  *MissingRange `json:"missing_records,omitempty"`  // records that a follower needs next and no replica has; nil unless Role is leader
 	Truncated       int64         `json:"records_truncated,omitempty"`
-	FetchError      string        `json:"fetch_error,omitempty"`         // why the local follower can't fetch from its leader
-	MaybeAcked      int64         `json:"records_maybe_acked,omitempty"` // above the local high watermark, but possibly below that of an earlier or different leader
-	Diverged        int64         `json:"records_diverged,omitempty"`    // undrained records in the local replica, if its leader lacks some of them
-	Stopped         string        `json:"stopped,omitempty"`             // why the local replica is stopped until the next restart
-	Unclean         int32         `json:"elections_unclean,omitempty"`   // total number ever; each may have lost records
+	FetchError      string        `json:"fetch_error,omitempty"`       // why the local follower can't fetch from its leader
+	Diverged        int64         `json:"records_diverged,omitempty"`  // undrained records in the local replica, if its leader lacks some of them
+	Stopped         string        `json:"stopped,omitempty"`           // why the local replica is stopped until the next restart
+	Unclean         int32         `json:"elections_unclean,omitempty"` // total number ever; each may have lost records
 }
 
 // Values of Replication.Role.

@@ -83,7 +83,6 @@ func (v *drainView) run(c *cobra.Command, client *api.Client, _ []string) error 
 		if d.Uplink.State == "none" && d.Site == nil {
 			return api.ErrNoUplink
 		}
-		includeMaybeAcked(d)
 		if err := v.show(out, d, screen); err != nil {
 			return err
 		}
@@ -162,20 +161,6 @@ func localBacklog(d *api.Document) (sum api.Backlog) {
 		}
 	}
 	return sum
-}
-
-// includeMaybeAcked adds the records that a previous leader may have acknowledged to the backlog of the partitions that
-// this gateway drains. They stay above the high watermark until enough replicas have caught up.
-func includeMaybeAcked(d *api.Document) {
-	for s, p := range d.Partitions() {
-		first := max(p.HighWatermark, p.Cursor)
-		end := min(p.HighWatermark+p.MaybeAcked, p.EndOffset)
-		if d.Drains(p) && first < end {
-			more := api.Backlog{Records: end - first, OldestSeconds: -1, AtMost: true}
-			p.Backlog.Add(more)
-			s.Backlog.Add(more)
-		}
-	}
 }
 
 // localSecondsLeft returns the seconds until this gateway has drained its backlog, or nil if that is unknown.

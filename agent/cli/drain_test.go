@@ -115,28 +115,3 @@ func TestPacingLine(t *testing.T) {
 		}
 	}
 }
-
-// A new leader learns the high watermark only from its followers. Until then, --until-empty must not succeed: a script
-// may go on to wipe the disk.
-func TestLocalBacklogIncludesMaybeAcked(t *testing.T) {
-	for name, c := range map[string]struct {
-		cursor, highWatermark, maybeAcked int64
-		want                              string
-	}{
-		"the previous leader may have acknowledged them": {10, 10, 3, "≤3"},
-		"it has drained some of them":                    {12, 10, 3, "≤1"},
-		"it has drained all of them":                     {13, 10, 3, "0"},
-		"nobody has acknowledged them":                   {10, 10, 0, "0"},
-		"a carried disk has drained its whole log":       {15, 15, 3, "0"},
-	} {
-		d := draining()
-		p := &d.Streams[0].Partitions[0]
-		p.Backlog = api.Backlog{}
-		p.EndOffset = 15
-		p.Cursor, p.HighWatermark, p.MaybeAcked = c.cursor, c.highWatermark, c.maybeAcked
-		includeMaybeAcked(d)
-		if got := localBacklog(d).Count(); got != c.want {
-			t.Errorf("%s: got a backlog of %s, want %s", name, got, c.want)
-		}
-	}
-}

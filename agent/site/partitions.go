@@ -154,7 +154,6 @@ func (s *ReplicatedSite) describeView(p *api.Partition, v *replica.View, image *
 	if v.Role != replica.RoleIdle {
 		r.Role = v.Role.String()
 	}
-	r.MaybeAcked = v.MaybeAcked
 	r.Diverged = v.Diverged
 	r.Truncated = v.Truncated
 	r.FetchError = v.FetchError

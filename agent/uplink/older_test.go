@@ -92,7 +92,8 @@ func TestNewerRecordsWaitOnlyForProgress(t *testing.T) {
 // The same goes for an orphaned log that only this gateway has.
 func TestLocalOrphanStalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		store := newStore(t, vfstest.NewPowerCut(), 2)
+		store := newStore(t, vfstest.NewPowerCut(), 1)
+		commitRecord(t, store, 0)
 		log := store.Log(metadata.PartitionID{Stream: "s"})
 		name, err := store.OrphanStream("s")
 		await.NoError(t, err)

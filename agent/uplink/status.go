@@ -81,9 +81,13 @@ func (u *Upstream) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
 			drains[p.Partition] = p
 		}
 	}
+	maybeAcked := map[metadata.PartitionID]int64{} // read before the high watermarks, so that no record is missed
+	for _, v := range u.cfg.Replicas.Views() {
+		maybeAcked[v.Partition] = v.MaybeAcked
+	}
 	streams := []api.Stream{}
 	for _, c := range u.streams() {
-		s := u.streamStatus(c, &out, drains, now)
+		s := u.streamStatus(c, &out, drains, maybeAcked, now)
 		if metadata.IsOrphan(c.Name) || u.site.IsOutside() {
 			hasDropped := slices.ContainsFunc(s.Partitions, func(p api.Partition) bool { return p.NewlyDropped > 0 })
 			if s.Backlog.Records == 0 && !hasDropped && !u.hasUncountedRecords(c.Name) {
@@ -112,7 +116,8 @@ func (u *Upstream) streams() (all []metadata.StreamConfig) {
 	return all
 }
 
-func (u *Upstream) streamStatus(c metadata.StreamConfig, uplink *status.Uplink, drains map[metadata.PartitionID]status.PartitionDrain, now time.Time) api.Stream {
+func (u *Upstream) streamStatus(c metadata.StreamConfig, uplink *status.Uplink, drains map[metadata.PartitionID]status.PartitionDrain,
+	maybeAcked map[metadata.PartitionID]int64, now time.Time) api.Stream {
 	out := api.Stream{Name: c.Name, Lane: c.Lane, SiteOnly: !c.Drains(), Backlog: api.Backlog{OldestSeconds: -1}, Partitions: []api.Partition{}}
 	out.Undeclared = u.Retirer.isUndeclared(u.site.Image(), c.Name)
 	for n := range c.Partitions {
@@ -135,6 +140,11 @@ func (u *Upstream) streamStatus(c metadata.StreamConfig, uplink *status.Uplink, 
 			if drain.MayLinger(c.Name, c.Lane) && u.isLingering(uplink, log, &p) {
 				p.Backlog.Lingering = p.Backlog.Records
 			}
+			p.MaybeAcked = max(0, p.EndOffset-p.HighWatermark)
+			if n, isOpen := maybeAcked[id]; isOpen && c.Acks == metadata.AcksAll { // otherwise none of them is known to be unacknowledged
+				p.MaybeAcked = min(p.MaybeAcked, n)
+			}
+			p.Backlog.Add(u.maybeAckedBacklog(log, &p))
 		}
 		if metadata.IsAdopted(c.Name) && !u.hasInSyncCopy(id) {
 			if x, known := u.site.Image().Drains[id]; known {
@@ -163,7 +173,18 @@ func (u *Upstream) hasInSyncCopy(id metadata.PartitionID) bool {
 	return inSync
 }
 
-// backlog returns the records of a partition that have not reached the upstream yet.
+// maybeAckedBacklog returns the undrained records above the high watermark that may have been acknowledged. After a
+// failover or a restart they stay there until enough replicas have caught up, and this disk may have their only copy.
+func (u *Upstream) maybeAckedBacklog(log *segstore.Log, p *api.Partition) api.Backlog {
+	first := max(p.HighWatermark, p.Cursor, log.Released())
+	records := p.HighWatermark + p.MaybeAcked - first
+	if records <= 0 || !u.isForUpstream(log) {
+		return api.Backlog{OldestSeconds: -1}
+	}
+	return api.Backlog{Records: records, OldestSeconds: -1, AtMost: true}
+}
+
+// backlog returns the records below a partition's high watermark that have not reached the upstream yet.
 func (u *Upstream) backlog(log *segstore.Log, p *api.Partition, now time.Time) api.Backlog {
 	first := max(p.StartOffset, p.Cursor, log.Released())
 	isStale := u.isCursorStale(log, p, first)

@@ -136,3 +136,50 @@ func TestBacklogAfterFailover(t *testing.T) {
 }
 
 func (siteWithImage) EffectiveConfig(c metadata.StreamConfig) metadata.StreamConfig { return c }
+
+// After a failover or a restart, the high watermark is too low until other replicas respond. The backlog must not be 0
+// then: a script may go on to wipe the disk.
+func TestBacklogIncludesMaybeAcked(t *testing.T) {
+	const self, other = standalone.Node, standalone.Node + 1
+	for name, c := range map[string]struct {
+		leader   metadata.NodeID // 0 if the metadata has not arrived
+		released int64
+		siteOnly bool
+		want     string
+	}{
+		"a new leader":                {leader: self, want: "≤3"},
+		"a follower of a dead one":    {leader: other, want: "≤3"},
+		"no leader":                   {leader: metadata.NoNode, want: "≤3"},
+		"the replica is not open":     {want: "≤3"},
+		"some of them are drained":    {leader: self, released: 2, want: "≤1"},
+		"all of them are drained":     {leader: self, released: 3, want: "0"},
+		"the stream is never drained": {leader: self, siteOnly: true, want: "0"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				store, id := newStore(t, vfstest.NewPowerCut(), 1), metadata.PartitionID{Stream: "s"}
+				commitRecord(t, store, 0)
+				commitRecord(t, store, 0)
+				stream, _ := store.Stream(id.Stream)
+				stream.Acks, stream.SiteOnly = metadata.AcksAll, metadata.Inverted(c.siteOnly)
+				await.NoError(t, store.PutStream(stream))
+				store.Log(id).Release(c.released)
+				image := standalone.New(standalone.Config{Name: "a", Streams: []metadata.StreamConfig{stream}, Epoch: func(metadata.PartitionID) int32 { return 1 }}).Image()
+				both := []metadata.NodeID{self, other}
+				image.Streams[id.Stream].Partitions[0] = metadata.PartitionState{Leader: c.leader, LeaderEpoch: 1, Replicas: both, ISR: both}
+				replicas := replica.NewManager(replica.Config{Store: store, MinInsync: controller.MinInsync})
+				replicas.RestoreHighWatermark(id)
+				if c.leader != 0 {
+					await.NoError(t, replicas.Registered(self, standalone.Incarnation))
+					await.NoError(t, replicas.Apply(image))
+				}
+
+				var d api.Document
+				newUpstream(Config{File: &config.Config{}, Store: store, Site: siteWithImage{image: image}, Replicas: replicas, Logger: sinktest.Logger()}).Describe(&d)
+				if got := d.BacklogTotal().Count(); got != c.want {
+					t.Errorf("got a backlog of %s, want %s: %+v", got, c.want, d.Streams)
+				}
+			})
+		})
+	}
+}

@@ -141,7 +141,7 @@ components:
       description: Backlog counts the records that are acknowledged but not yet drained.
       properties:
         at_most:
-          description: 'upper bounds: the upstream has not been asked since a crash or failover, and may have some of the records'
+          description: 'upper bounds: after a crash or failover, some of the records may be upstream already, or unacknowledged'
           type: boolean
         bytes:
           description: estimated from the partition's mean record size
@@ -897,6 +897,11 @@ components:
           type: string
         name:
           type: string
+        previous_keys:
+          description: see Report.PreviousKeys
+          items:
+            type: string
+          type: array
         site:
           type: string
         started:
@@ -1271,7 +1276,7 @@ components:
           format: int64
           type: integer
         records_maybe_acked:
-          description: above the local high watermark, but possibly below that of an earlier or different leader
+          description: above the local high watermark, but possibly acknowledged; `backlog` includes the undrained ones
           format: int64
           type: integer
         records_missed:
@@ -1774,6 +1779,11 @@ components:
           description: the next report is due within this time; 0 if the gateway is stopping
           format: int64
           type: integer
+        previous_keys:
+          description: of the gateway's earlier reports, which it has yet to delete upstream
+          items:
+            type: string
+          type: array
         rates:
           $ref: '#/components/schemas/Rates'
         replicas_out_of_sync:
@@ -3362,7 +3372,7 @@ components:
         - first
       type: object
     metadata.Loss:
-      description: Loss records that acknowledged records were, or may have been, lost. The site keeps it until an operator dismisses it, so it outlives the disk and the gateway concerned.
+      description: Loss records that acknowledged records were, or may have been, lost. The site keeps it until an operator dismisses it or a gateway disproves it, so it outlives the disk and the gateway concerned.
       properties:
         gateway:
           type: string

@@ -98,7 +98,7 @@ func countCopies(d *api.Document, x *api.Durability, s *api.Stream, p *api.Parti
 // lackingCopies returns how many records in a partition's backlog have fewer copies than wanted, and how many
 // have only one. complete lists the reachable gateways that have all of them.
 func lackingCopies(d *api.Document, p *api.Partition, complete []string) (few, one int64) {
-	backlog := p.Backlog.Records + p.MaybeAcked
+	backlog := p.Backlog.Records
 	lacking := make([]int64, len(complete)) // for each copy, the number of records that it lacks
 	for _, f := range p.Followers {
 		if f.Lag < 0 || f.LagIsBound {

@@ -34,7 +34,7 @@ func TestDurability(t *testing.T) {
 		}, api.Durability{FewCopies: 100, OneCopy: 30}},
 		"a new leader's high watermark is old": {func(d *api.Document, p *api.Partition) {
 			kill(d, "b", "c")
-			p.MaybeAcked = 5
+			p.Backlog.Records, p.MaybeAcked = 105, 5
 		}, api.Durability{FewCopies: 105, OneCopy: 105}},
 		"one copy is configured": {func(_ *api.Document, p *api.Partition) { p.ISR, p.WantedCopies = []string{"a"}, 1 }, api.Durability{}},
 		"another leader counts":  {func(_ *api.Document, p *api.Partition) { p.Leader, p.ISR = "b", []string{"b"} }, api.Durability{UnderReplicated: 1}},
@@ -53,7 +53,7 @@ func TestDurability(t *testing.T) {
 		"an orphan before it is copied": {func(d *api.Document, p *api.Partition) { orphan(d, p, "a") }, api.Durability{FewCopies: 100, OneCopy: 100}},
 		"its high watermark is old": {func(d *api.Document, p *api.Partition) {
 			orphan(d, p, "a")
-			p.Backlog.Records, p.MaybeAcked = 0, 5
+			p.Backlog.Records, p.MaybeAcked = 5, 5
 		}, api.Durability{FewCopies: 5, OneCopy: 5}},
 		"its gateway is dead": {func(d *api.Document, p *api.Partition) {
 			orphan(d, p, "c")

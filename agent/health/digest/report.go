@@ -134,7 +134,6 @@ func backlogOf(d *api.Document, p *api.Partition) api.Backlog {
 	}
 	hasOutage := !d.Site.HasUplink() || d.Site.HasNoQuorum()
 	if hasOutage && !d.Drains(p) && b.Records > 0 {
-		b.Records += p.MaybeAcked
 		b.AtMost = true
 	}
 	return b

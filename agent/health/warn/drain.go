@@ -77,7 +77,7 @@ func (c *check) hasOutage(down, siteHasUplink bool) bool {
 		if p.Backlog.Records == 0 || p.Paused || c.Site.HasHandedOver(p) {
 			continue
 		}
-		done := p.HighWatermark - p.Backlog.Records
+		done := p.HighWatermark + p.MaybeAcked - p.Backlog.Records
 		doneBefore, wasStuck := before[s.ID(p)]
 		if c.Drains(p) || (wasStuck && done <= doneBefore) {
 			c.h.stuck[s.ID(p)] = max(done, doneBefore)
