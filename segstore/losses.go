@@ -320,8 +320,8 @@ func (l *Log) reportUnreadable(err error) {
 // is missing (a lane only seals a segment in order to start the next). It is unknown how many records each
 // log had in the missing part, or received after the manifest was written.
 //
-// An unidentifiable file may be the missing segment, or it may be a new segment interrupted by a power
-// failure, in which case nothing is lost. A file full of zeros looks like a spare slot and proves nothing.
+// An unidentifiable file may be the missing segment, or a damaged spare slot, in which case nothing is lost. A file
+// that is full of zeros, or that a torn roll can explain, counts as spare and proves nothing.
 func (s *Store) findLostEnds(files []slotInfo) {
 	if s.opened.Clean {
 		return // the end of every log is known

@@ -275,7 +275,6 @@ func (s *Store) recover() error {
 		case f.spare:
 			s.recycle(f)
 		case f.damaged != nil:
-			s.log.Error("a segment file can't be used and is left unchanged", "file", slotName(f.slot), "error", f.damaged)
 			if errors.Is(f.damaged, ErrWrongStore) {
 				wrongStore = slotName(f.slot)
 			} else {
@@ -291,9 +290,11 @@ func (s *Store) recover() error {
 	if wrongStore != "" && s.segments.newestID == 0 {
 		return fmt.Errorf("%s: %w, and no segment belongs to this one: move these files away, or restore the missing ones", wrongStore, ErrWrongStore)
 	}
-	if err := s.recoverLanes(byLane, bySlot); err != nil {
+	expired, err := s.recoverLanes(byLane, bySlot)
+	if err != nil {
 		return err
 	}
+	s.recycleTornSlots(slots, expired)
 	s.loadPacks()
 	s.checkManifest()
 	s.findLostEnds(slots)
@@ -310,21 +311,18 @@ func (s *Store) recycle(f slotInfo) {
 		s.pool.discard(f.slot, f.size) // created with a different segment size
 		return
 	}
-	if f.sealed {
-		s.pool.footers[f.slot] = f.id
-	}
+	s.pool.idsAtOpen[f.slot] = f.id
 	s.pool.put(f.slot)
 }
 
 // recoverLanes replays the last segment of every lane, then adds the older segments that its snapshots list
-// as live.
-func (s *Store) recoverLanes(byLane [][]slotInfo, bySlot map[uint32]slotInfo) error {
+// as live. It returns a function that reports whether a segment has expired.
+func (s *Store) recoverLanes(byLane [][]slotInfo, bySlot map[uint32]slotInfo) (expired func(id uint64) bool, err error) {
 	last := make([]*replay, len(s.lanes))
 	for i, l := range s.lanes {
 		slices.SortFunc(byLane[i], func(a, b slotInfo) int { return cmp.Compare(a.id, b.id) })
-		var err error
 		if last[i], err = l.replayLast(byLane[i]); err != nil {
-			return fmt.Errorf("lane %s: %w", l.name(), err)
+			return nil, fmt.Errorf("lane %s: %w", l.name(), err)
 		}
 	}
 	for _, r := range last {
@@ -333,21 +331,77 @@ func (s *Store) recoverLanes(byLane [][]slotInfo, bySlot map[uint32]slotInfo) er
 		}
 	}
 	if err := s.addLogsOfPacks(); err != nil {
-		return err
+		return nil, err
 	}
 	if err := s.bindNames(); err != nil {
-		return err
+		return nil, err
 	}
-	expired := s.expiredSegments(last, bySlot)
+	expired = s.expiredSegments(last, bySlot)
 	for i, l := range s.lanes {
 		if last[i] == nil {
 			continue
 		}
 		if err := l.adopt(byLane[i], last[i], expired); err != nil {
-			return fmt.Errorf("lane %s: %w", l.name(), err)
+			return nil, fmt.Errorf("lane %s: %w", l.name(), err)
 		}
 	}
-	return nil
+	return expired, nil
+}
+
+// recycleTornSlots makes those unusable files spare that a power failure during a roll can explain, and logs the
+// others.
+func (s *Store) recycleTornSlots(files []slotInfo, expired func(id uint64) bool) {
+	for i := range files {
+		f := &files[i]
+		switch {
+		case f.damaged == nil:
+		case s.isTornRoll(*f, expired):
+			s.log.Info("a segment file has no header and no records, as after a power failure during its first write; it will be reused", "file", slotName(f.slot))
+			f.damaged = nil
+			s.recycle(*f)
+		default:
+			s.log.Error("a segment file can't be used and is left unchanged", "file", slotName(f.slot), "error", f.damaged)
+		}
+	}
+}
+
+// isTornRoll reports whether an unusable file holds only what a segment's first write can leave behind: parts of
+// that commit, garbage, and the slot's previous contents. If the disk has done that to an acknowledged commit, only
+// the manifest can tell, as for any commit at the end of the journal.
+func (s *Store) isTornRoll(f slotInfo, expired func(id uint64) bool) bool {
+	switch {
+	case errors.Is(f.damaged, segment.ErrNotWritten), errors.Is(f.damaged, segment.ErrChecksum): // nor has it any commit header
+		return s.hasBlankSector(f.slot)
+	case !f.hasNoLane:
+		return false
+	case expired(f.id): // the commit header that was found is from the slot's previous segment
+		return true
+	}
+	hasAckedCommit := false
+	_, _, err := s.scan(f.slot, 0, func(segment.Commit) error {
+		hasAckedCommit = true
+		return nil
+	}, func(*segment.Damage) { hasAckedCommit = true })
+	return err == nil && !hasAckedCommit
+}
+
+// hasBlankSector reports whether a slot is readable and has a sector of zeros. Padding and unused space leave many
+// of these, so a file without any was overwritten by something other than a torn commit.
+func (s *Store) hasBlankSector(slot uint32) (found bool) {
+	const sectorBytes = 512
+	err := readSlot(s.fs, s.pool.path(slot), func(file vfs.File, size int64) error {
+		page := make([]byte, segment.PageSize)
+		for at := int64(0); at+segment.PageSize <= size; at += segment.PageSize {
+			if _, err := file.ReadAt(page, at); err != nil {
+				return err
+			}
+			for sector := range slices.Chunk(page, sectorBytes) {
+				found = found || allZero(sector)
+			}
+		}
+		return nil
+	})
+	return found && err == nil
 }
 
 // markUnusable marks duplicate segments and those from other stores as damaged. Footers do not contain the
@@ -389,7 +443,7 @@ func (s *Store) listSlots() ([]slotInfo, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.pool = &pool{fs: s.fs, dir: dir, size: s.cfg.SegmentBytes, sleep: s.clock.Sleep, footers: map[uint32]uint64{}}
+	s.pool = &pool{fs: s.fs, dir: dir, size: s.cfg.SegmentBytes, sleep: s.clock.Sleep, idsAtOpen: map[uint32]uint64{}}
 	var out []slotInfo
 	var packs []fileName
 	for _, name := range names {

@@ -45,7 +45,7 @@ type pool struct {
 
 	mu         sync.Mutex
 	spare      []uint32
-	footers    map[uint32]uint64 // segment ID of each spare slot for which Open read only the footer; see eraseTornSegment
+	idsAtOpen  map[uint32]uint64 // the segment that Open found in each spare slot; see eraseTornSegment
 	pending    []pendingFree
 	freedPacks []freedPack
 	freed      uint64 // number of calls to free and freePack
@@ -296,19 +296,19 @@ func (p *pool) putFailed(slot uint32) {
 	p.pending = slices.Insert(p.pending, 0, pendingFree{slot: slot})
 }
 
-// footerID returns the segment ID in the footer of a slot whose header has not been checked since Open. For
-// any other slot it returns 0.
-func (p *pool) footerID(slot uint32) uint64 {
+// idAtOpen returns the ID of the segment that Open found in a slot that has not been checked since. For any other
+// slot it returns 0.
+func (p *pool) idAtOpen(slot uint32) uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.footers[slot]
+	return p.idsAtOpen[slot]
 }
 
-// forgetFooter is called once a slot's header has been checked.
-func (p *pool) forgetFooter(slot uint32) {
+// forgetID is called once a slot has been checked.
+func (p *pool) forgetID(slot uint32) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	delete(p.footers, slot)
+	delete(p.idsAtOpen, slot)
 }
 
 // discard permanently removes a slot's file.
@@ -512,7 +512,7 @@ func (p *pool) deleteWithdrawn(slot uint32) bool {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	delete(p.footers, slot)
+	delete(p.idsAtOpen, slot)
 	p.total -= p.size
 	p.ceiling = max(p.maxBytes, min(p.ceiling, p.total))
 	return true

@@ -64,16 +64,19 @@ func (l *lane) openSlot(slot uint32) (vfs.File, int64, error) {
 	return file, size, nil
 }
 
-// eraseTornSegment erases the header and first commit header of a spare slot if they belong to a different
-// segment than its footer does. A power failure during a roll leaves a slot in this state. Because Open reads
-// only the footer, the header's ID may since have been given to another segment. A second power failure could
-// then erase just the footer, leaving two files with the same segment ID.
+// eraseTornSegment erases the header and first commit header of a spare slot if either belongs to a different
+// segment than Open took the slot for. A power failure during a roll leaves a slot in this state. Open goes by the
+// footer, or else the header, so the torn segment's ID may since have been given to another one. A second power
+// failure could then destroy just what has hidden it, and its commit would displace acknowledged ones.
 func (s *Store) eraseTornSegment(slot uint32, file vfs.File, size int64) error {
-	footerID := s.pool.footerID(slot)
-	if footerID == 0 {
+	id := s.pool.idAtOpen(slot)
+	if id == 0 {
 		return nil
 	}
-	if h, _, err := s.header(file, size); err == nil && h.ID != footerID { // an unreadable header does not stop the lane
+	h, _, err := s.header(file, size)
+	hasOtherHeader := err == nil && h.ID != id // an unreadable header does not stop the lane
+	first, hasCommit := segment.FindHeader(file, s.id, 2*segment.PageSize)
+	if hasOtherHeader || (hasCommit && first.ID != id) {
 		_, err := file.WriteAt(make([]byte, 2*segment.PageSize), 0)
 		if err == nil {
 			err = file.Sync()
@@ -83,7 +86,7 @@ func (s *Store) eraseTornSegment(slot uint32, file vfs.File, size int64) error {
 		}
 		s.stats.bytesWritten.Add(2 * segment.PageSize)
 	}
-	s.pool.forgetFooter(slot)
+	s.pool.forgetID(slot)
 	return nil
 }
 

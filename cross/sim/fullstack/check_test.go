@@ -103,7 +103,7 @@ func (s *site) check() {
 	s.checkBacklogFirst(arrived)
 	s.checkTable()
 	for _, g := range s.gateways {
-		if lost := slices.DeleteFunc(g.running().store.Losses(), s.isTornRoll); len(lost) > 0 {
+		if lost := g.running().store.Losses(); len(lost) > 0 {
 			s.t.Errorf("gateway %s reports lost records: %+v", g.name, lost)
 		}
 	}

@@ -29,11 +29,8 @@ func newExcuse(e guarantees.Exception, when string) excuse {
 // summaryLimitation stands for the list under "The health summary" in docs/guides/monitor.md.
 const summaryLimitation = "a limitation of the summary"
 
-// Excuses for what a gateway reports.
-var (
-	lossUnnoticed = newExcuse(summaryLimitation, "a disk that lost writes counts as a copy")
-	segmentTorn   = newExcuse(summaryLimitation, "a torn segment is reported as a loss")
-)
+// The excuse for what a gateway reports.
+var lossUnnoticed = newExcuse(summaryLimitation, "a disk that lost writes counts as a copy")
 
 // Excuses for records.
 var (
@@ -110,17 +107,6 @@ func (s *site) reorderExcuse(n int) excuse {
 		return resentLate
 	}
 	return ""
-}
-
-// cutDuringRoll is counted whichever fault has cut the power: on a slow disk, any of them can interrupt a flush.
-const cutDuringRoll = "power cuts during the first write to a segment"
-
-// isTornRoll reports whether a loss covers no known records and could be explained by a new segment whose
-// headers were torn by a power cut. To a standalone gateway, that is indistinguishable from a segment that
-// its disk has lost.
-func (s *site) isTornRoll(l segstore.Loss) bool {
-	isOneSegment := l.Records == 0 && l.Unknown == s.segmentBytes()
-	return s.standalone && isOneSegment && s.hasCounted(cutDuringRoll) && s.accept(segmentTorn)
 }
 
 // span is the period during which a record was in flight. to is zero if it was not acknowledged.

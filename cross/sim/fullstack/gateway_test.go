@@ -89,7 +89,6 @@ type process struct {
 	hadBrokenDisk   bool
 	duringSync      func() // called once, during the next flush
 	failedReads     int64
-	unsyncedHeaders int64     // segments whose first write awaits its flush
 	unwritableSince time.Time // the first failed write since this was last cleared
 
 	// The parts, as received by Tap.
@@ -240,9 +239,6 @@ func (p *process) crash(isPowerCut bool) bool {
 		g.poweredAt = time.Time{}
 	}
 	p.nic.shutDown(isPowerCut)
-	if isPowerCut && p.unsyncedHeaders > 0 {
-		p.s.count(cutDuringRoll)
-	}
 	g.disk.CutAfter(0)
 	g.disk = g.disk.Crash(p.s.rng.Uint64(), tear)
 	p.log.Info("dies", "power_cut", isPowerCut)

@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -139,9 +138,6 @@ func (w slowFS) Create(name string) (vfs.File, error) {
 
 func (w slowFS) Open(name string) (vfs.File, error) {
 	f, err := w.FS.Open(name)
-	if strings.HasSuffix(name, ".seg") {
-		return &segmentFile{slowFile: slowFile{f, w.p}}, err
-	}
 	return slowFile{f, w.p}, err
 }
 
@@ -189,28 +185,4 @@ func (f slowFile) Sync() error {
 		do()
 	}
 	return f.File.Sync()
-}
-
-// segmentFile keeps process.unsyncedHeaders up to date.
-type segmentFile struct {
-	slowFile
-	hasUnsyncedHeader bool
-}
-
-func (f *segmentFile) WriteAt(b []byte, offset int64) (int, error) {
-	n, err := f.slowFile.WriteAt(b, offset)
-	if err == nil && offset == 0 && !f.hasUnsyncedHeader {
-		f.hasUnsyncedHeader = true
-		f.p.unsyncedHeaders++
-	}
-	return n, err
-}
-
-func (f *segmentFile) Sync() error {
-	err := f.slowFile.Sync()
-	if f.hasUnsyncedHeader {
-		f.hasUnsyncedHeader = false
-		f.p.unsyncedHeaders--
-	}
-	return err
 }

@@ -1,16 +1,12 @@
 package fullstack
 
 import (
-	"log/slog"
-	"math/rand/v2"
 	"testing"
 	"time"
 
 	"cistern/agent/api"
 	"cistern/bridge/downlink"
-	"cistern/cross/sim/overlay"
 	"cistern/gossip/metadata"
-	"cistern/segstore"
 	"cistern/segstore/replica/repair"
 )
 
@@ -272,41 +268,6 @@ func TestRepairExcusesOnlyWaitForLastCopy(t *testing.T) {
 		}
 	}
 }
-
-// A report of an unknown loss is excused only if a power cut could have torn a segment's header.
-func TestTornRollExcusesOnlyUnsyncedHeaders(t *testing.T) {
-	for name, test := range map[string]struct {
-		offset                        int64
-		synced, powerCut, wantExcused bool
-	}{
-		"a power cut during the first write": {0, false, true, true},
-		"a power cut after its flush":        {0, true, true, false},
-		"a power cut during a later write":   {4096, false, true, false},
-		"a kill during the first write":      {0, false, false, false},
-	} {
-		s := &site{t: t, options: options{standalone: true}, counts: map[string]int{}, rng: rand.New(rand.NewPCG(1, 1))}
-		g := newGateway(s, 0)
-		p := &process{Process: noGoroutines{}, nic: &nic{site: s}, s: s, g: g, log: slog.New(slog.DiscardHandler), dead: make(chan struct{})}
-		g.process = p
-		_, err := g.disk.Create("0.seg")
-		p.must(err)
-		f, err := slowFS{g.disk, p}.Open("0.seg")
-		p.must(err)
-		_, err = f.WriteAt([]byte{1}, test.offset)
-		p.must(err)
-		if test.synced {
-			p.must(f.Sync())
-		}
-		p.crash(test.powerCut)
-		if got := s.isTornRoll(segstore.Loss{Unknown: s.segmentBytes()}); got != test.wantExcused {
-			t.Errorf("%s: got excused=%t, want %t", name, got, test.wantExcused)
-		}
-	}
-}
-
-type noGoroutines struct{ overlay.Process }
-
-func (noGoroutines) Stop() {}
 
 // The site has right clocks, fast and large disks, a long retention, one config and no commands.
 func TestWarningsNeedTheirCause(t *testing.T) {
