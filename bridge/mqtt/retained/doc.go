@@ -19,7 +19,7 @@
 // has not changed.
 //
 // If retention is about to delete records that the table does not cover yet, their messages are first copied
-// to memory and to files; see [Index.Rescue], and gap.go for the case of a new leader that lacks them.
+// to memory and to files; see [Index.Rescue], and gap.go for the case of a leader that lacks them.
 // Messages that are rejected because the disk is full have no records, so their gateway writes them to the
 // table itself; see [Index.RetainUnstored].
 //

@@ -13,12 +13,16 @@ import (
 	"cistern/segstore/table"
 )
 
-// A replica that was offline during a burst starts its log at the leader's start offset, without the leader's
-// rescued messages. If it is elected before those messages reach the table, it has to skip their records. It
-// then writes the end of that gap to the table, ahead of its position. Gateways that hold rescued messages
-// from the gap see this and write them, instead of assuming that the table covers them.
+// A leader has a gap if retention has deleted records that it could not rescue: its disk had damaged them, or it was
+// offline during a burst and started its log at the previous leader's start offset. It writes the end of the gap to the
+// table, ahead of its position, and waits. A gateway that has the records or their rescued messages then updates the
+// table in its place. If none does, the leader reports a loss and skips the gap. Gateways that return later see the end
+// of the gap, and write their rescued messages instead of assuming that the table covers them.
 
-const fillRetryDelay = time.Minute // delay after fillGap fails
+const (
+	gapTimeout     = 30 * time.Second // how long a leader waits at a gap; enough for three writes on slow disks
+	fillRetryDelay = time.Minute      // delay after bridgeGap or fillGap fails
+)
 
 // gapKey returns the table key that stores the end of a partition's most recent gap.
 func gapKey(p metadata.PartitionID) string { return positionKey(p) + "/gap" }
@@ -46,14 +50,66 @@ func (i *Index) findGap(log *segstore.Log, from int64) int64 {
 	return 0
 }
 
+// announceGap writes the end of the gap at g.next to the table, if there is one. mustWait is true until gapTimeout has
+// passed.
+func (i *Index) announceGap(ctx context.Context, log *segstore.Log, g *progress) (mustWait bool, err error) {
+	end := i.findGap(log, g.next)
+	if end == 0 {
+		return false, nil
+	}
+	if p := log.Partition(); end > i.gapEnd(p) {
+		ctx, cancel := context.WithTimeout(ctx, putTimeout)
+		defer cancel()
+		if err := i.putAll(ctx, []table.Change{gapChange(p, end)}); err != nil {
+			return false, err
+		}
+	}
+	if g.gapAt.IsZero() {
+		g.gapAt = time.Now()
+	}
+	return time.Since(g.gapAt) < gapTimeout, nil
+}
+
+// bridgeGap writes the next chunk of the gap at which the partition's leader is waiting, if there is one and this
+// gateway has all of its records.
+func (i *Index) bridgeGap(ctx context.Context, log *segstore.Log) error {
+	p := log.Partition()
+	end := i.gapEnd(p)
+	if end == 0 || log.HighWatermark() < end {
+		return nil
+	}
+	from := max(0, i.committedPosition(p))
+	if from >= end || i.findGap(log, from) > 0 {
+		return nil
+	}
+	found, next, err := i.collect(p, repairingLog{log, i}, from, end)
+	if err != nil {
+		return err
+	}
+	i.rescued.addTo(found, p, from, next)
+	maps.DeleteFunc(found, func(topic string, v value) bool { return !i.needsWrite(topic, v) })
+	ctx, cancel := context.WithTimeout(ctx, putTimeout)
+	defer cancel()
+	if err := i.putMessages(ctx, found, positionChange(p, from)); err != nil {
+		return err
+	}
+	return i.putAll(ctx, []table.Change{positionChange(p, min(next, end))})
+}
+
 // mayFill reports whether the range may contain messages from a gap that fillGaps has not checked yet.
 func (r rescuedRange) mayFill(gapEnd int64) bool { return max(r.from, r.checkedGap) < gapEnd }
 
-// fillGaps writes the rescued messages that a leader has skipped. It backs off after an error, since each
+// fillGaps writes the messages that a leader is waiting for or has skipped. It backs off after an error, since each
 // attempt reads the log.
 func (i *Index) fillGaps(ctx context.Context) {
 	if time.Now().Before(i.fillRetryAt) {
 		return
+	}
+	for _, log := range i.c.Store.Logs() {
+		if err := i.bridgeGap(ctx, log); err != nil && ctx.Err() == nil {
+			i.fillRetryAt = time.Now().Add(fillRetryDelay)
+			i.c.Logger.Warn("mqtt: retained messages that a leader lacks can't be written yet", "partition", log.Partition().String(), "error", err)
+		}
 	}
 	for _, r := range i.rescued.allRanges() {
 		p := r.log.Partition()
@@ -83,7 +139,7 @@ func (i *Index) fillGap(ctx context.Context, r rescuedRange, position int64) err
 	i.rescued.addTo(missing, p, r.from, position)
 	maps.DeleteFunc(missing, func(topic string, v value) bool { return !i.needsWrite(topic, v) })
 	for next := r.to; next < r.log.HighWatermark() && len(missing) > 0; {
-		later, after, err := i.collect(p, r.log, next, r.log.HighWatermark())
+		later, after, err := i.collect(p, repairingLog{r.log, i}, next, r.log.HighWatermark())
 		if err != nil {
 			return err
 		}
@@ -92,7 +148,7 @@ func (i *Index) fillGap(ctx context.Context, r rescuedRange, position int64) err
 	}
 	// Unless all later records are available, a deleted message could reappear. The leader has already
 	// reported the loss.
-	if hasLaterRecords := !r.hasGap && r.log.StartOffset() <= r.to; !hasLaterRecords || len(missing) == 0 {
+	if hasLaterRecords := r.gapEnd == 0 && r.log.StartOffset() <= r.to; !hasLaterRecords || len(missing) == 0 {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, putTimeout)

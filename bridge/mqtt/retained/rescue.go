@@ -36,7 +36,7 @@ type rescued struct {
 type rescuedRange struct {
 	log      *segstore.Log // distinguishes a re-created stream, which has new logs
 	from, to int64
-	hasGap   bool // some of the records could not be read
+	gapEnd   int64 // the offset after the last record that could not be read, or 0
 
 	checkedGap int64 // see fillGaps
 }
@@ -64,10 +64,12 @@ func (i *Index) Rescue(log *segstore.Log, start int64) {
 		r.from, r.to = first, first
 	case r.to < first:
 		r.to = first
-		r.hasGap = true
+		r.gapEnd = first
 	}
+	// Retention can't wait for a repair. Damage is no loss yet, because another replica may have the records: see gap.go.
+	noteGap := func(_, next int64, _ error) { r.gapEnd = min(next, start) }
 	for r.to < start {
-		found, next, err := i.collect(p, log, r.to, start)
+		found, next, err := i.collectReadable(p, log, r.to, start, noteGap)
 		if err != nil || next == r.to { // the log is unreadable or was truncated concurrently
 			break // the next update reports the gap
 		}
@@ -174,7 +176,7 @@ func (r *rescued) takeChanges() (f *rescueFile, complete bool) {
 		f.Values = maps.Clone(r.values)
 	}
 	for p, one := range r.ranges {
-		f.Ranges = append(f.Ranges, savedRange{Partition: p, Log: one.log.Number(), From: one.from, To: one.to, HasGap: one.hasGap})
+		f.Ranges = append(f.Ranges, savedRange{Partition: p, Log: one.log.Number(), From: one.from, To: one.to, HasGap: one.gapEnd > 0})
 	}
 	r.unsaved = map[string]value{}
 	r.changed = false
@@ -194,7 +196,11 @@ func (i *Index) loadRescued() {
 			// The gateway may have stopped before retention deleted the records, in which case they will be
 			// rescued again.
 			if log := i.c.Store.Log(s.Partition); log != nil && log.Number() == s.Log {
-				r.ranges[s.Partition] = rescuedRange{log: log, from: s.From, to: min(s.To, log.StartOffset()), hasGap: s.HasGap}
+				one := rescuedRange{log: log, from: s.From, to: min(s.To, log.StartOffset())}
+				if s.HasGap {
+					one.gapEnd = one.to
+				}
+				r.ranges[s.Partition] = one
 			}
 		}
 		for topic, v := range f.Values {
@@ -282,7 +288,7 @@ func (r *rescued) covers(p metadata.PartitionID, from, to int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	last := r.ranges[p]
-	return !last.hasGap && last.from <= from && to <= last.to
+	return max(last.from, last.gapEnd) <= from && to <= last.to
 }
 
 // endsAfter reports whether Rescue has read any of a partition's records at or after offset.

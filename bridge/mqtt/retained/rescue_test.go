@@ -330,6 +330,7 @@ func TestLostRescueIsReported(t *testing.T) {
 				restarted := s.start("a")
 				defer restarted.stop()
 				restarted.expect(t, map[string]string{"valve": "open"})
+				time.Sleep(2 * gapTimeout)
 				lines := strings.Join(s.incidents(), "\n")
 				for _, want := range []string{test.want, "their records can't be read"} {
 					if !strings.Contains(lines, want) {

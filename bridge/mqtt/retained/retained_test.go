@@ -1,7 +1,6 @@
 package retained
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -19,7 +18,6 @@ import (
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
-	"cistern/gossip/base/await"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/base/testsize"
 	"cistern/gossip/metadata"
@@ -618,14 +616,7 @@ func TestDamagedRecordIsNotSkipped(t *testing.T) {
 		s.replica = other.store
 		other.publish(0, "valve", "half open")
 		s.publish(0, "valve", "half open")
-
-		f, err := s.disk.Open("store/segments/00000000.seg")
-		await.NoError(t, err)
-		content := make([]byte, 64<<10)
-		_, err = f.ReadAt(content, 0)
-		await.NoError(t, err)
-		_, err = f.WriteAt([]byte("rot"), int64(bytes.Index(content, []byte("half open"))))
-		await.NoError(t, err)
+		s.rot("half open")
 
 		g := s.start("a")
 		defer g.stop()

@@ -1,6 +1,7 @@
 package retained
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -34,6 +35,7 @@ type site struct {
 	disk      *vfstest.PowerCut
 	store     *segstore.Store
 	replica   *segstore.Store // if set, subscribers read this copy of store
+	tableOf   *site           // if set, the gateways use its table, so that they differ from its own only in their disk
 	records   *ingest.Accumulator
 	leader    atomic.Pointer[string] // leader of all partitions
 	principal quota.Principal        // principal of the messages published next
@@ -157,7 +159,7 @@ type gateway struct {
 }
 
 func (s *site) start(name string) *gateway {
-	g := &gateway{table: &fakeTable{s: s, failures: s.failures}}
+	g := &gateway{table: &fakeTable{s: cmp.Or(s.tableOf, s), failures: s.failures}}
 	log := slog.New(slog.NewTextHandler(s, nil))
 	c := Config{Table: g.table, Logs: s.log, Store: s.store, Logger: log, IsSplit: func(topic string) bool { return topic == "split" },
 		Leads: func(metadata.PartitionID) bool { return *s.leader.Load() == name }}

@@ -51,7 +51,7 @@ type progress struct {
 	savedAt int64     // total bytes written to disk when it was stored
 	since   time.Time // when a record at or after next was first seen; zero if there is none
 	written int64     // total bytes written to disk at that time
-	gapEnd  int64     // end of the skipped records until it is in the table, otherwise 0; see gap.go
+	gapAt   time.Time // when the update began to wait at a gap; zero if it is not waiting. See gap.go.
 
 	// inherited is the log's end offset when this gateway became its leader. Records below it are processed
 	// without waiting for the interval, because a replica whose log began at the previous leader's start
@@ -160,14 +160,20 @@ func (i *Index) isDue(log *segstore.Log, g *progress) bool {
 	if g.saved < 0 || (known && position != g.saved) { // another gateway was the leader, or its update arrived late
 		g.next = position
 		g.saved = position
+		g.gapAt = time.Time{}
 		return position != log.HighWatermark()
 	}
 	if g.saved < min(rescued.to, log.HighWatermark()) { // gateways keep their rescued messages until the position has passed them
-		g.next = g.saved
+		if rescued.gapEnd <= g.saved { // otherwise not all of the records can be read again
+			g.next = g.saved
+		}
 		return true
 	}
 	if log.HighWatermark() <= g.next {
 		return false
+	}
+	if !g.gapAt.IsZero() {
+		return true
 	}
 	if g.next < g.inherited { // a new leader's high watermark may only just have reached the inherited records
 		return true
@@ -192,8 +198,15 @@ func (i *Index) update(ctx context.Context, log *segstore.Log, g *progress) erro
 			return err
 		}
 	}
+	if g.saved < min(g.next, i.rescued.rangeFor(log).gapEnd) { // these were read before they were damaged
+		if err := i.put(ctx, log.Partition(), g, nil, g.next); err != nil {
+			return err
+		}
+	}
 	for g.next < log.HighWatermark() && ctx.Err() == nil {
-		g.gapEnd = max(g.gapEnd, i.findGap(log, g.next))
+		if mustWait, err := i.announceGap(ctx, log, g); mustWait || err != nil {
+			return err
+		}
 		found, next, err := i.collect(log.Partition(), repairingLog{log, i}, g.next, log.HighWatermark())
 		if err != nil {
 			return err
@@ -234,15 +247,27 @@ type collector struct {
 // collect returns the last retained message of each topic in a chunk of the log that starts at from. next is
 // the offset after that chunk, which may be less than end or slightly beyond it.
 func (i *Index) collect(p metadata.PartitionID, log fanout.Log, from, end int64) (found map[string]value, next int64, err error) {
+	return i.collectReadable(p, log, from, end, func(at, next int64, cause error) {
+		if !i.rescued.covers(p, at, next) {
+			i.warnLost(p, at, next, cause)
+		}
+	})
+}
+
+// collectReadable is like collect, but leaves it to onMissing to deal with the records that have been lost or deleted.
+func (i *Index) collectReadable(p metadata.PartitionID, log fanout.Log, from, end int64, onMissing func(at, next int64, cause error)) (found map[string]value, next int64, err error) {
 	c := collector{last: map[string]value{}}
 	var buf []byte
 	var records batch.RawReader
 	defer records.Release(0)
 	for next = from; next < min(end, log.HighWatermark()) && c.bytes < collectBytes; {
 		if buf, err = log.Read(next, buf[:0], readBytes); err != nil {
-			if next, err = i.skip(p, log, next, err); err != nil {
+			after := endOfMissing(log, err)
+			if after <= next {
 				return nil, 0, err
 			}
+			onMissing(next, after, err)
+			next = after
 			continue
 		}
 		for rest := buf; len(rest) > 0; {
@@ -260,21 +285,12 @@ func (i *Index) collect(p metadata.PartitionID, log fanout.Log, from, end int64)
 	return c.last, next, nil
 }
 
-// skip returns the offset that follows records that have been lost or deleted. It returns any other error
-// unchanged.
-func (i *Index) skip(p metadata.PartitionID, log fanout.Log, at int64, err error) (next int64, _ error) {
+// endOfMissing returns the offset that follows the lost or deleted records, if those have made a read fail.
+func endOfMissing(log fanout.Log, err error) int64 {
 	if lost, ok := errors.AsType[*segstore.CorruptError](err); ok {
-		next = lost.LastOffset + 1
-	} else {
-		next = log.StartOffset()
-		if next <= at {
-			return 0, err
-		}
+		return lost.LastOffset + 1
 	}
-	if !i.rescued.covers(p, at, next) {
-		i.warnLost(p, at, next, err)
-	}
-	return next, nil
+	return log.StartOffset()
 }
 
 func (i *Index) warnLost(p metadata.PartitionID, from, next int64, err error) {
@@ -324,18 +340,12 @@ func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 	}
 	written := i.c.Store.Stats().BytesWritten
 	hasMessages := len(found) > 0
-	hasGap := g.gapEnd > 0
-	if hasGap {
-		if err := i.putAll(ctx, []table.Change{gapChange(p, max(g.gapEnd, i.gapEnd(p)))}); err != nil {
-			return err
-		}
-	}
 	if hasMessages {
 		if err := i.putMessages(ctx, found, positionChange(p, g.next)); err != nil {
 			return err
 		}
 	}
-	isOvertaken := hasGap || i.rescued.endsAfter(p, g.saved)
+	isOvertaken := !g.gapAt.IsZero() || i.rescued.endsAfter(p, g.saved)
 	if hasMessages || isOvertaken || written-g.savedAt >= updateBytes {
 		if err := i.putAll(ctx, []table.Change{positionChange(p, next)}); err != nil {
 			return err
@@ -351,7 +361,7 @@ func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 		}
 		g.saved = next
 		g.savedAt = written
-		g.gapEnd = 0
+		g.gapAt = time.Time{}
 	}
 	g.next = next
 	return nil
@@ -468,7 +478,7 @@ func (i *Index) reset(ctx context.Context, log *segstore.Log, g *progress) error
 	}
 	g.next = start
 	g.saved = start
-	g.gapEnd = 0
+	g.gapAt = time.Time{}
 	return nil
 }
 
