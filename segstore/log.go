@@ -118,6 +118,16 @@ func (l *Log) storedBytes() int64 {
 // Dropped returns the number of records that were dropped before they were drained.
 func (l *Log) Dropped() int64 { return l.get(&l.dropped) }
 
+// KeepsUndrained reports whether retention deletes only records that have been drained, and always has on this disk.
+func (l *Log) KeepsUndrained() bool {
+	c, _ := l.store.Stream(l.Partition().Stream)
+	return !mayDropUndrained(c) && l.Dropped() == 0
+}
+
+func mayDropUndrained(c metadata.StreamConfig) bool {
+	return c.DropUndrained || c.WhenFull == metadata.DropOldest
+}
+
 // SinceDrop returns the time since a record was last dropped, not counting time during which the store was
 // closed.
 func (l *Log) SinceDrop() time.Duration { return l.store.clock.since(l.get(&l.droppedAt)) }
@@ -383,7 +393,7 @@ func (l *Log) advanceStart(offset, age int64) (dropped int64) {
 		invariant.Freed.Violated("%s: records below offset %d are being freed as drained, but the upstream has only acknowledged those below %d", l.Partition(), asReleased, l.cursor)
 	}
 	from := max(l.start, l.releasedEnd())
-	if !c.DropUndrained && c.WhenFull != metadata.DropOldest {
+	if !mayDropUndrained(c) {
 		// The caller saw these records released. Since then a new drainer may have started from an older cursor.
 		from = max(from, l.maxReleased)
 	}

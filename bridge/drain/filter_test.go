@@ -181,3 +181,73 @@ func (br *broker) checkUnwanted(b []byte, log Log) {
 		}
 	}
 }
+
+// A drainer fails before it has saved its position, and retention has deleted what it had passed. Those records count as
+// missed only if a lookup shows that the upstream lacks them, or if retention may have dropped them.
+func TestDeletedRecordsBehindUnsavedPosition(t *testing.T) {
+	const deleted = 20
+	for name, c := range map[string]struct {
+		quirks              quirks
+		mayDrop, isRestored bool
+		redirects           bool
+		passed              int64 // according to the ledger, which another flow may have saved
+		wantMissed          int64
+	}{
+		"lookups":                   {},
+		"no lookups":                {quirks: quirks{deniesRead: true}},
+		"no lookups, another topic": {quirks: quirks{deniesRead: true}, redirects: true},
+		"no lookups, a limit":       {quirks: quirks{deniesRead: true}, mayDrop: true, wantMissed: deleted},
+		"no lookups, a limit, and a later ledger": {quirks: quirks{deniesRead: true}, mayDrop: true, passed: 40},
+		"the upstream has lost them":              {isRestored: true, wantMissed: deleted},
+	} {
+		for _, skips := range []bool{false, true} {
+			forEachTopology(t, fmt.Sprint(name, ", skips: ", skips), func(t *testing.T, s scenario) {
+				s.broker.quirks = c.quirks
+				s.log.keepsUndrained = !c.mayDrop
+				restore := s.backup()
+				s.setUplink(false)
+				s.boot()
+				for range 4 {
+					s.publish(10)
+				}
+				if skips {
+					s.mustSkip("b")
+				}
+				s.setUplink(true)
+				s.sleep(MaxBackoff)
+				for s.deliver() > 0 {
+				}
+				s.endAll()
+				s.siteState.lazy = nil
+				before, _ := decodeCheckpoint(s.siteState.durable)
+				before.Ledger.Passed = max(before.Ledger.Passed, c.passed)
+				s.siteState.durable = before.encode()
+				s.log.drop(deleted)
+				if c.isRestored {
+					restore()
+				}
+				if c.redirects {
+					s.topic++
+				}
+				s.boot()
+				if err := s.drainRemaining(); err != nil {
+					t.Fatal(err)
+				}
+				after, _ := decodeCheckpoint(s.siteState.durable)
+				if got, want := after.Counts.Gaps.Records, max(0, c.wantMissed-before.Live.Position); got != want {
+					t.Errorf("%d records count as missed, want %d", got, want)
+				}
+				if c.wantMissed > 0 {
+					return
+				}
+				if got, want := after.Counts.Skipped.Records, before.Counts.Skipped.Records; got != want {
+					t.Errorf("%d records count as skipped, want %d", got, want)
+				}
+				s.plan.images, s.plan.losses = false, false // enables the check of the ledger
+				if err := s.check(); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+	}
+}

@@ -36,6 +36,11 @@ type expiringLog interface {
 	Expire(offset int64) (undated bool)
 }
 
+// retainingLog is a Log that can vouch for its deleted records. See [segstore.Log.KeepsUndrained].
+type retainingLog interface {
+	KeepsUndrained() bool
+}
+
 // lossLog is a Log that keeps a list of its losses. See [segstore.Log.ConfirmLoss].
 type lossLog interface {
 	ConfirmLoss(first, last int64)

@@ -162,6 +162,13 @@ func (p *partition) noteOmission(reason status.OmissionReason, from, to int64) {
 	p.ledger.omit(reason, from, to)
 }
 
+// noteMasked is like noteOmission, for the records below end that the flow's mask has skipped.
+func (f *flow) noteMasked(end int64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.ledger.omitMasked(f.asRange(), end)
+}
+
 // Ledger returns the ledger of a log according to an encoded checkpoint, without Orphaned, Last and Stale. drained
 // is the result of [DrainedOffset], or of an earlier call to [Drainer.Cursor]. Ledger returns false if the checkpoint
 // can't be decoded, or no producer session has started.

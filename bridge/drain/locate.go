@@ -111,6 +111,9 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, e
 	if l.hasReported && d.mayHaveCopy {
 		f.reportUnopened()
 	}
+	if found.Producer == f.senders.predecessor && !found.unknown {
+		f.senders.mayBeAhead = false
+	}
 	if newTarget {
 		f.setCursor(found.Cursor)
 	} else {
@@ -144,6 +147,7 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, e
 // them.
 func (f *flow) rewindTo(c Cursor) {
 	f.begin(c)
+	f.senders.mayBeAhead = false
 	f.publish()
 }
 
@@ -152,6 +156,8 @@ func (f *flow) rewindTo(c Cursor) {
 type otherSenders struct {
 	// predecessor is the producer ID under which the previous drainer had batches in doubt, or 0.
 	predecessor int64
+	// mayBeAhead is true while the predecessor may have gotten further than the cursor, and no lookup can tell.
+	mayBeAhead bool
 	// noCopyAhead is true once it is known that no copy of this disk has sent records beyond the cursor. Until
 	// then, the disk may have been restored from an image, whose cursor says nothing about what the original
 	// sent afterward.

@@ -39,6 +39,8 @@ type siteLog struct {
 	history int32
 	deleted *logBatch // the last batch before start, whose epoch the log still knows; may be nil
 	views   []*view
+
+	keepsUndrained bool // retention deletes drained records, and no others
 }
 
 // logBatch is a batch of a siteLog.
@@ -150,6 +152,7 @@ func (v *view) visibleEnd() int64 {
 	return v.hw
 }
 
+func (v *view) KeepsUndrained() bool            { return v.keepsUndrained }
 func (v *view) Partition() metadata.PartitionID { return testPartition }
 func (v *view) Watch() (<-chan struct{}, func()) {
 	v.mu.Lock()

@@ -28,7 +28,9 @@ func newSimulation(t *testing.T, seed uint64, m mutants) *simulation {
 		unwanted: map[recordID]int32{}, entries: map[string]lease.Entry{}, brokerLimits: newBrokerLimits(rng)}
 	w.order = Order(rng.IntN(2))
 	w.plan, w.broker.quirks = newPlan(rng)
-	w.plan.filters = seed%3 == 2 && m == mutants{} && !w.plan.images // disk-rolled-back: the copies would skip different records
+	w.plan.filters = seed%3 == 2 && m == mutants{} && !w.plan.images                                    // disk-rolled-back: the copies would skip different records
+	mayNeedDrained := w.plan.losses || w.plan.images || w.plan.elections || w.broker.quirks.hidesLogEnd // upstream-lost-records, disk-rolled-back
+	w.log.keepsUndrained = !w.plan.retention && !mayNeedDrained && m == mutants{}
 	if rng.IntN(3) == 0 {
 		w.broker.producerTTL = time.Minute
 	}
@@ -491,6 +493,9 @@ func (s *simulation) endAll() {
 }
 
 func (s *simulation) stepRetention() {
+	if s.log.keepsUndrained && len(s.gateways) == 1 { // gateways share the log, but a previous drainer would have its own
+		s.log.drop(s.gateways[0].released.Load())
+	}
 	if !s.plan.retention || s.log.hw == s.log.start {
 		return
 	}
@@ -561,7 +566,7 @@ func (s *simulation) stepShortLeader() {
 	s.endAll()
 	whole := s.log
 	for range 1 + s.rng.IntN(2) {
-		s.log = &siteLog{batches: slices.Clone(whole.batches), start: whole.start, deleted: whole.deleted, hw: whole.hw, end: whole.end, epoch: whole.epoch}
+		s.log = &siteLog{batches: slices.Clone(whole.batches), start: whole.start, deleted: whole.deleted, hw: whole.hw, end: whole.end, epoch: whole.epoch, keepsUndrained: whole.keepsUndrained}
 		s.log.truncate(whole.start + s.rng.Int64N(whole.end-whole.start+1))
 		s.logf("its log ends at %d", s.log.end)
 		s.restart()

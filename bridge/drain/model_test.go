@@ -536,6 +536,9 @@ func (s *simulation) checkStrict(seen map[recordID]int, untraceable int64) error
 	if s.plan.filters && s.plan.lags && s.broker.quirks.hidesLogEnd {                                          // such a broker loses drained ranges, whose skipped records are counted again
 		tooHigh = counted-n.Skipped.Records > missing && !s.mayBeUnknown()
 	}
+	if s.log.keepsUndrained && n.Gaps.Records > 0 {
+		return fmt.Errorf("retention has deleted only drained records, but the counts are %+v", n)
+	}
 	if !s.plan.skips && (tooLow || tooHigh) {
 		return fmt.Errorf("%d records did not arrive, but the counts are %+v", missing, n)
 	}

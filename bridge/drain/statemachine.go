@@ -366,6 +366,7 @@ func newFlow(p *partition, kind Flow, r flowState) *flow {
 	f.begin(r.Cursor)
 	if f.cursor.InDoubt {
 		f.senders.predecessor = f.cursor.Producer
+		f.senders.mayBeAhead = true
 		f.expectLateRequests() // from the gateway that drained the partition before
 	}
 	f.view.State = status.DrainConnecting
@@ -1402,16 +1403,44 @@ func (a *attempt) omitMissing(to int64, reason status.OmissionReason, detail str
 	if err := a.checkLateRequests(); err != nil {
 		return err
 	}
-	first := a.cursor.Position
-	if log, ok := a.log.(lossLog); ok && reason == status.OmittedLost {
-		log.ConfirmLoss(first, to-1)
+	first := a.firstUndrained(to, reason)
+	a.noteMasked(first)
+	stillSkipped := a.cursor.maskedAhead() - a.cursor.Mask.countFrom(first) // omitRecords deducts all that it passes
+	counted := Tallies{Skipped: Tally{Records: stillSkipped}}
+	if first < to {
+		if log, ok := a.log.(lossLog); ok && reason == status.OmittedLost {
+			log.ConfirmLoss(first, to-1)
+		}
+		a.noteOmission(reason, first, to)
+		counted.Gaps = oneRange(to - first)
 	}
-	a.noteOmission(reason, first, to)
-	if err := a.omitRecords(a.cursor.skipTo(to), Tallies{Gaps: oneRange(to - first)}); err != nil {
+	if err := a.omitRecords(a.cursor.skipTo(to), counted); err != nil {
 		return err
 	}
-	a.logger.Error("records lost before they were drained", "first", first, "last", to-1, "reason", detail)
+	switch {
+	case first == to:
+		a.logger.Info("position corrected: the previous drainer had passed records that are no longer in the log", "flow", a.kind, "to", to)
+	case a.senders.mayBeAhead:
+		a.logger.Error("records are gone, and it is unknown whether they were drained", "first", first, "last", to-1, "reason", detail)
+	default:
+		a.logger.Error("records lost before they were drained", "first", first, "last", to-1, "reason", detail)
+	}
 	return errOmitted
+}
+
+// firstUndrained returns the first of the missing records below to that no drainer is known to have passed, or to if there
+// is none. Retention follows the position and does not wait until that is saved, so an inherited cursor may be behind
+// the log's start. Omissions are saved at once, so the records in between were delivered, or skipped by the mask.
+func (f *flow) firstUndrained(to int64, reason status.OmissionReason) int64 {
+	if !f.senders.mayBeAhead {
+		return f.cursor.Position
+	}
+	if log, ok := f.log.(retainingLog); ok && reason == status.OmittedDropped && log.KeepsUndrained() {
+		return to
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return min(to, max(f.cursor.Position, f.ledger.Passed))
 }
 
 // omitRecords durably replaces the cursor with after, which lies past records that will not be sent. If the
