@@ -163,7 +163,8 @@ func (s *Store) recheckLosses() {
 		if g == nil || x.Final {
 			continue
 		}
-		if s.unreplicated.Load() { // the only drain has passed these without ConfirmLoss, so it did not need them
+		isDrainedHere := s.unreplicated.Load() || g.get(&g.cursor) >= 0
+		if isDrainedHere { // the drain has passed these without ConfirmLoss, so it did not need them
 			released := g.get(&g.released) // read first, since retention raises it together with the start
 			g.withdrawLosses(offsets{g.StartOffset(), released})
 		}

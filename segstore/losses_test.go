@@ -259,10 +259,20 @@ func TestLossIsWithdrawn(t *testing.T) {
 		healed    []int
 		want      string
 	}{
-		"still damaged":       {want: "[a/0 1-2]"},
-		"readable again":      {healed: []int{1, 2}, want: "[]"},
-		"partly readable":     {healed: []int{1}, want: "[a/0 2-2]"},
-		"found upstream":      {meanwhile: func(g *Log) { g.Release(4); g.store.recheckLosses() }, want: "[]"},
+		"still damaged":   {want: "[a/0 1-2]"},
+		"readable again":  {healed: []int{1, 2}, want: "[]"},
+		"partly readable": {healed: []int{1}, want: "[a/0 2-2]"},
+		"found upstream":  {meanwhile: func(g *Log) { g.Release(4); g.store.recheckLosses() }, want: "[]"},
+		"found upstream by a site's drain": {meanwhile: func(g *Log) {
+			g.store.unreplicated.Store(false)
+			g.SetCursor(4)
+			g.store.recheckLosses()
+		}, want: "[]"},
+		"released by another gateway": {meanwhile: func(g *Log) {
+			g.store.unreplicated.Store(false)
+			g.Release(4)
+			g.store.recheckLosses()
+		}, want: "[a/0 1-2]"},
 		"passed by the drain": {meanwhile: func(g *Log) { g.ConfirmLoss(1, 2) }, healed: []int{1, 2}, want: "[a/0 1-2]"},
 	} {
 		t.Run(name, func(t *testing.T) {

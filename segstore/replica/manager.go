@@ -383,9 +383,10 @@ func (m *Manager) OtherReplicas(p metadata.PartitionID) (nodes []metadata.NodeID
 	m.mu.RLock()
 	image := m.image
 	self := m.self
+	isCurrent := m.hasRegistration() // an older image may lack the replicas that were added while this gateway was down
 	m.mu.RUnlock()
 	state := image.Partition(p)
-	if state == nil || self == metadata.NoNode {
+	if state == nil || !isCurrent {
 		return nil, false
 	}
 	for _, n := range slices.Concat(state.ISR, state.ELR, state.LastISR, state.Replicas) {

@@ -143,6 +143,10 @@ func (m *Manager) inSync(id metadata.PartitionID) bool {
 	if state == nil {
 		return false
 	}
-	registered := m.incarnation > 0 && m.image.Incarnation(m.self) == m.incarnation
-	return registered && state.InISR(m.self)
+	return m.hasRegistration() && state.InISR(m.self)
+}
+
+// hasRegistration reports whether the metadata includes this process's registration. m.mu must be held.
+func (m *Manager) hasRegistration() bool {
+	return m.incarnation > 0 && m.image.Incarnation(m.self) == m.incarnation
 }

@@ -244,6 +244,7 @@ func withTrueTime(_ []string, a slog.Attr) slog.Attr {
 func (s *site) Write(line []byte) (int, error) {
 	s.logTimes += time.Since(overlay.Epoch)
 	print(string(line)) // unlike os.Stderr, this does not involve the scheduler
+	s.checkLogLine(line)
 	return len(line), nil
 }
 

@@ -1,6 +1,7 @@
 package fullstack
 
 import (
+	"bytes"
 	"fmt"
 	"maps"
 	"regexp"
@@ -80,6 +81,21 @@ func (s *site) checkSummary() {
 	s.count(fmt.Sprint("summaries checked, fewest copies of a record: ", fewest))
 	if saysSafe {
 		s.count("summaries that say safe")
+	}
+}
+
+var logsLoss = regexp.MustCompile(`there is no other replica|no other (replica|gateway) has|records lost before they were drained|whether they were drained`)
+
+// checkLogLine fails the run if a gateway logs a loss, even one that it withdraws later. Faults leave an intact copy of
+// every record, unless a disk has ignored fsync or the upstream has lost records.
+func (s *site) checkLogLine(line []byte) {
+	if !logsLoss.Match(line) {
+		return
+	}
+	upstreamLostRecords := slices.ContainsFunc(s.ledger.records, func(r publishedRecord) bool { return r.lostUpstream })
+	isAboutDrain := bytes.Contains(line, []byte("were drained"))
+	if len(s.fsyncLosses) == 0 && !(isAboutDrain && upstreamLostRecords) {
+		s.t.Errorf("a loss is logged without a cause: %s", line)
 	}
 }
 

@@ -46,7 +46,6 @@ func MarkMissing(store *segstore.Store, lost []metadata.PartitionID) error {
 func (r *Repairer) RepairAll(ctx context.Context, id metadata.PartitionID, log *segstore.Log, done func()) {
 	repaired, cancel := r.WatchRepairs()
 	defer cancel()
-	unrecoverable := int64(0)
 	for at := int64(0); ctx.Err() == nil; {
 		first, last, ok, err := log.Hole(at)
 		_, unreadable := errors.AsType[*segstore.UnreadableError](err)
@@ -55,10 +54,9 @@ func (r *Repairer) RepairAll(ctx context.Context, id metadata.PartitionID, log *
 			first = at
 		case err != nil || !ok:
 			done()
-			r.removeMark(id, unrecoverable, err)
+			r.removeMark(id, err)
 			return
-		case r.Repair(id, first, last) == Unrecoverable:
-			unrecoverable += max(0, last+1-r.FirstNeeded(id, first))
+		case r.Repair(id, first, last) == Unrecoverable: // the store has logged the part that is a loss
 			at = last + 1
 			continue
 		}
@@ -72,16 +70,13 @@ func (r *Repairer) RepairAll(ctx context.Context, id metadata.PartitionID, log *
 }
 
 // removeMark removes a replica's mark and logs the result of RepairAll.
-func (r *Repairer) removeMark(id metadata.PartitionID, unrecoverable int64, failure error) {
+func (r *Repairer) removeMark(id metadata.PartitionID, failure error) {
 	if err := r.cfg.Store.State().PutSync(missingKey(id), nil); err != nil {
 		r.cfg.Logger.Warn("cannot clear the missing-records mark; the log will be searched again at the next startup", "partition", id, "error", err)
 	}
-	switch {
-	case failure != nil:
+	if failure != nil {
 		r.cfg.Logger.Error("cannot search the log for missing records; they will be fetched when they are read", incident.TaskFailed.Attr(), "partition", id, "error", failure)
-	case unrecoverable > 0:
-		r.cfg.Logger.Error("the local disk lost records that no other replica has", "partition", id, "records", unrecoverable)
-	default:
-		r.cfg.Logger.Info("missing records were fetched from other replicas", "partition", id)
+		return
 	}
+	r.cfg.Logger.Info("fetched the missing records that other replicas have", "partition", id)
 }

@@ -165,12 +165,13 @@ func (r *Repairer) Repair(p metadata.PartitionID, first, last int64) State {
 	return result
 }
 
-// FirstNeeded returns the offset from which the unrecoverable range at first counts as a loss. A table deletes only values
-// that it has replaced, and after a restart only the other replicas know which those are.
+// FirstNeeded returns the offset from which the unrecoverable range at first counts as a loss. Records that another
+// replica has deleted were drained, replaced in their table, or counted as dropped. After a restart, the local released
+// offset may not show that yet.
 func (r *Repairer) FirstNeeded(p metadata.PartitionID, first int64) int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if e := r.losses[lossKey{p, first}]; e != nil && metadata.IsTable(p.Stream) {
+	if e := r.losses[lossKey{p, first}]; e != nil {
 		return max(first, e.deletedEnd)
 	}
 	return first
