@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/testsize"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs/vfstest"
 )
@@ -149,7 +150,10 @@ func TestTornFirstWriteIsNoLoss(t *testing.T) {
 	for history, oldSize := range slotHistories {
 		for _, size := range []int{2000, largeValue} {
 			w := newTornRoll(t).firstWriteAfter(oldSize, size)
-			for _, x := range allTears() {
+			for i, x := range allTears() {
+				if i%testsize.Pick(35, 5, 1) != 0 {
+					continue
+				}
 				t.Run(fmt.Sprintf("%s, %d bytes, %+v", history, size, x), func(t *testing.T) {
 					r := w.tear(t, x)
 					r.checkNothingReported()
@@ -168,7 +172,7 @@ func TestTornFirstWriteIsNoLoss(t *testing.T) {
 // The first write to a segment is torn again and again, so slots hold the remains of several attempts.
 func TestRepeatedlyTornFirstWritesAreNoLoss(t *testing.T) {
 	tears := allTears()
-	for seed := range uint64(40) {
+	for seed := range testsize.Pick[uint64](2, 10, 300) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 0))
 			r := newTornRoll(t)

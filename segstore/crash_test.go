@@ -150,6 +150,9 @@ func (m *model) check(t *testing.T, fsys vfs.FS) {
 	if d := s.Damage(); len(d) > 0 {
 		t.Fatalf("damage %v, want none", d)
 	}
+	if len(s.Unclean()) > 0 || slices.ContainsFunc(s.Logs(), (*Log).hasLostEnd) {
+		t.Fatal("a log is reported to have lost its end")
+	}
 	for p := range crashPartitions {
 		g := s.Log(pid(p))
 		if g == nil {
