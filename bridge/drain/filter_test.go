@@ -251,3 +251,29 @@ func TestDeletedRecordsBehindUnsavedPosition(t *testing.T) {
 		}
 	}
 }
+
+// A position has come from the producer list, and retention has deleted the records before it. Once the broker has
+// forgotten the producer, a scan that can't reach them does not make them missed.
+func TestDeletedRecordsBeyondTheScanBudget(t *testing.T) {
+	forEachTopology(t, "", func(t *testing.T, s scenario) {
+		s.log.keepsUndrained = true
+		s.boot()
+		s.drain(10)
+		s.othersWrite(beyondBudget)
+		s.drain(10)
+		s.endAll()
+		s.siteState.lazy = nil
+		s.publish(10)
+		s.startWithLimit(20)
+		s.endAll()
+		s.log.drop(20)
+		s.onBroker(func(br *broker) { clear(br.ids) })
+		s.boot()
+		if err := s.drainRemaining(); err != nil {
+			t.Fatal(err)
+		}
+		if after, _ := decodeCheckpoint(s.siteState.durable); after.Counts.Gaps.Records > 0 {
+			t.Errorf("%d records count as missed, want none", after.Counts.Gaps.Records)
+		}
+	})
+}

@@ -122,6 +122,7 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, e
 	if found.Position < r.Position {
 		f.reportLost(found.Position, r.Position)
 		f.rewindTo(found.Cursor)
+		f.senders.mayBeAhead = found.unknown && !r.Anchored // an incomplete scan may just have missed them
 		f.sent = found.Position
 		return found, errCheckUpstream // older logs must be checked first
 	}
@@ -156,7 +157,7 @@ func (f *flow) rewindTo(c Cursor) {
 type otherSenders struct {
 	// predecessor is the producer ID under which the previous drainer had batches in doubt, or 0.
 	predecessor int64
-	// mayBeAhead is true while the predecessor may have gotten further than the cursor, and no lookup can tell.
+	// mayBeAhead is true while the upstream may have records beyond the cursor, and no lookup can tell.
 	mayBeAhead bool
 	// noCopyAhead is true once it is known that no copy of this disk has sent records beyond the cursor. Until
 	// then, the disk may have been restored from an image, whose cursor says nothing about what the original

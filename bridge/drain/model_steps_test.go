@@ -594,6 +594,9 @@ func (s *simulation) stepSkip() {
 		return
 	}
 	to := s.log.start + s.rng.Int64N(s.log.hw-s.log.start+1)
+	if s.log.keepsUndrained { // from an unsaved position, the skip also covers drained records that are deleted
+		s.allowMissing(logBatch{next: s.log.start})
+	}
 	for _, k := range s.log.batches {
 		k.next = min(k.next, to)
 		s.allowMissing(k) // the skip may be stored even if it fails
