@@ -163,7 +163,8 @@ func (s *Store) recheckLosses() {
 		if g == nil || x.Final {
 			continue
 		}
-		if s.unreplicated.Load() { // the only drain has passed these without ConfirmLoss, so it did not need them
+		isDrainedHere := s.unreplicated.Load() || g.get(&g.cursor) >= 0
+		if isDrainedHere { // the drain has passed these without ConfirmLoss, so it did not need them
 			released := g.get(&g.released) // read first, since retention raises it together with the start
 			g.withdrawLosses(offsets{g.StartOffset(), released})
 		}
@@ -320,8 +321,8 @@ func (l *Log) reportUnreadable(err error) {
 // is missing (a lane only seals a segment in order to start the next). It is unknown how many records each
 // log had in the missing part, or received after the manifest was written.
 //
-// An unidentifiable file may be the missing segment, or it may be a new segment interrupted by a power
-// failure, in which case nothing is lost. A file full of zeros looks like a spare slot and proves nothing.
+// An unidentifiable file may be the missing segment, or a damaged spare slot, in which case nothing is lost. A file
+// that is full of zeros, or that a torn roll can explain, counts as spare and proves nothing.
 func (s *Store) findLostEnds(files []slotInfo) {
 	if s.opened.Clean {
 		return // the end of every log is known
