@@ -120,7 +120,11 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, e
 		f.cursor = found.Cursor
 	}
 	if found.Position < r.Position {
-		f.reportLost(found.Position, r.Position)
+		if found.unknown {
+			f.reportMissing(found.Position, r.Position, "records that the upstream had acknowledged were not found, but the search was incomplete")
+		} else {
+			f.reportLost(found.Position, r.Position)
+		}
 		f.rewindTo(found.Cursor)
 		f.senders.mayBeAhead = found.unknown && !r.Anchored // an incomplete scan may just have missed them
 		f.sent = found.Position
@@ -499,6 +503,11 @@ func (f *flow) hasSentAfter(r flowState, lost []flowState) bool {
 // reportLost logs that the upstream has lost the acknowledged records [first, next), and triggers a check of
 // the other partitions.
 func (p *partition) reportLost(first, next int64) {
+	p.reportMissing(first, next, "the upstream lost records that it had acknowledged")
+}
+
+// reportMissing is like reportLost, with the finding to log.
+func (p *partition) reportMissing(first, next int64, finding string) {
 	p.clearLastAcked()
 	if first >= next {
 		return
@@ -511,7 +520,7 @@ func (p *partition) reportLost(first, next int64) {
 	case metadata.IsOrphan(p.id.Stream): // other logs hold the newer records and did not wait for these
 		p.reportDuplicates(from, end, DoubtResent)
 	}
-	p.logger.Error("the upstream lost records that it had acknowledged; resending those that are still on disk", "first", first, "next", next)
+	p.logger.Error(finding+"; resending those that are still on disk", "first", first, "next", next)
 }
 
 // isOrphanedReplica reports whether the log is orphaned and was previously drained by a site.
