@@ -293,6 +293,7 @@ func (s *ReplicatedSite) register(ctx context.Context) error {
 	if err := s.cfg.saveStarts(want.storeIncarnation / metadata.StartStep); err != nil {
 		s.log.Warn("this disk will count as restored at its next start too", "error", err)
 	}
+	isNewRun := putRun(s.store.State(), &r)
 	if err := s.repairLost(); err != nil {
 		return err
 	}
@@ -305,6 +306,9 @@ func (s *ReplicatedSite) register(ctx context.Context) error {
 	s.log.Info("registered with the site", "incarnation", want.incarnation)
 	err = s.Replicas.Registered(want.node, want.incarnation)
 	s.saveCursors(metadata.NewImage()) // new logs are filling now; without a cursor their records would get different producer IDs
+	if isNewRun {
+		_ = s.store.State().Sync(runsKey) // without it, a warning may need an operator; see withdrawReturned
+	}
 	return err
 }
 
@@ -384,6 +388,7 @@ func (s *ReplicatedSite) gossipUpdate() func(*gossip.Meta) {
 	_, incarnation := s.Registration()
 	uplink := s.uplink.UplinkState()
 	isStopped := s.cfg.Health.HasOwn(api.DrainStopped)
+	sendingOrphans := streamBits(s.uplink.SendingOrphans()...)
 	deadLetters := s.uplink.DeadLettered()
 	free, _ := vfs.OS.Free(s.config.Gateway.Data) // 0 if unknown
 	free = free >> diskFreeShift << diskFreeShift
@@ -392,6 +397,7 @@ func (s *ReplicatedSite) gossipUpdate() func(*gossip.Meta) {
 	noMajority := s.CheckMajority() != nil
 	return func(m *gossip.Meta) {
 		m.DrainStopped = isStopped
+		m.SendingOrphans = sendingOrphans
 		m.NoMajority = noMajority
 		m.HasDeadLetters = deadLetters > 0
 		m.SiteID = formed

@@ -111,14 +111,22 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, e
 	if l.hasReported && d.mayHaveCopy {
 		f.reportUnopened()
 	}
+	if found.Producer == f.senders.predecessor && !found.unknown {
+		f.senders.mayBeAhead = false
+	}
 	if newTarget {
 		f.setCursor(found.Cursor)
 	} else {
 		f.cursor = found.Cursor
 	}
 	if found.Position < r.Position {
-		f.reportLost(found.Position, r.Position)
+		if found.unknown {
+			f.reportMissing(found.Position, r.Position, "records that the upstream had acknowledged were not found, but the search was incomplete")
+		} else {
+			f.reportLost(found.Position, r.Position)
+		}
 		f.rewindTo(found.Cursor)
+		f.senders.mayBeAhead = found.unknown && !r.Anchored // an incomplete scan may just have missed them
 		f.sent = found.Position
 		return found, errCheckUpstream // older logs must be checked first
 	}
@@ -144,6 +152,7 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, e
 // them.
 func (f *flow) rewindTo(c Cursor) {
 	f.begin(c)
+	f.senders.mayBeAhead = false
 	f.publish()
 }
 
@@ -152,6 +161,8 @@ func (f *flow) rewindTo(c Cursor) {
 type otherSenders struct {
 	// predecessor is the producer ID under which the previous drainer had batches in doubt, or 0.
 	predecessor int64
+	// mayBeAhead is true while the upstream may have records beyond the cursor, and no lookup can tell.
+	mayBeAhead bool
 	// noCopyAhead is true once it is known that no copy of this disk has sent records beyond the cursor. Until
 	// then, the disk may have been restored from an image, whose cursor says nothing about what the original
 	// sent afterward.
@@ -492,6 +503,11 @@ func (f *flow) hasSentAfter(r flowState, lost []flowState) bool {
 // reportLost logs that the upstream has lost the acknowledged records [first, next), and triggers a check of
 // the other partitions.
 func (p *partition) reportLost(first, next int64) {
+	p.reportMissing(first, next, "the upstream lost records that it had acknowledged")
+}
+
+// reportMissing is like reportLost, with the finding to log.
+func (p *partition) reportMissing(first, next int64, finding string) {
 	p.clearLastAcked()
 	if first >= next {
 		return
@@ -504,7 +520,7 @@ func (p *partition) reportLost(first, next int64) {
 	case metadata.IsOrphan(p.id.Stream): // other logs hold the newer records and did not wait for these
 		p.reportDuplicates(from, end, DoubtResent)
 	}
-	p.logger.Error("the upstream lost records that it had acknowledged; resending those that are still on disk", "first", first, "next", next)
+	p.logger.Error(finding+"; resending those that are still on disk", "first", first, "next", next)
 }
 
 // isOrphanedReplica reports whether the log is orphaned and was previously drained by a site.

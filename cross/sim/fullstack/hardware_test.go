@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -40,6 +39,10 @@ func (o options) hasSlowDisk() bool { return slices.Max(o.flushTimes) > healthyF
 
 // slowestCommit is how long the disks can delay a record: its leader and a follower each finish one flush and make another.
 func (o options) slowestCommit() time.Duration { return 4 * slices.Max(o.flushTimes) }
+
+// slowestRecovery is how long Raft's flushes can delay a site that has restarted. It needs up to 60 in a row: 16 for a split
+// vote, 14 for an election in a new generation, and the rest for seven changes. On average each takes half of the longest.
+func (o options) slowestRecovery() time.Duration { return 60 * slices.Max(o.flushTimes) / 2 }
 
 // freeze is the latest period during which something stands still. It ends by itself, because the goroutine that clears
 // faults can be among those that it blocks.
@@ -136,9 +139,6 @@ func (w slowFS) Create(name string) (vfs.File, error) {
 
 func (w slowFS) Open(name string) (vfs.File, error) {
 	f, err := w.FS.Open(name)
-	if strings.HasSuffix(name, ".seg") {
-		return &segmentFile{slowFile: slowFile{f, w.p}}, err
-	}
 	return slowFile{f, w.p}, err
 }
 
@@ -186,28 +186,4 @@ func (f slowFile) Sync() error {
 		do()
 	}
 	return f.File.Sync()
-}
-
-// segmentFile keeps process.unsyncedHeaders up to date.
-type segmentFile struct {
-	slowFile
-	hasUnsyncedHeader bool
-}
-
-func (f *segmentFile) WriteAt(b []byte, offset int64) (int, error) {
-	n, err := f.slowFile.WriteAt(b, offset)
-	if err == nil && offset == 0 && !f.hasUnsyncedHeader {
-		f.hasUnsyncedHeader = true
-		f.p.unsyncedHeaders++
-	}
-	return n, err
-}
-
-func (f *segmentFile) Sync() error {
-	err := f.slowFile.Sync()
-	if f.hasUnsyncedHeader {
-		f.hasUnsyncedHeader = false
-		f.p.unsyncedHeaders--
-	}
-	return err
 }
