@@ -29,6 +29,11 @@ var (
 	powerFailStop = stopLimits{part: 200 * time.Millisecond, commit: 1500 * time.Millisecond, site: 150 * time.Millisecond, store: 3 * time.Second}
 )
 
+// extendedBy returns limits that leave each step the time for a commit on slow disks.
+func (l stopLimits) extendedBy(commit time.Duration) *stopLimits {
+	return &stopLimits{part: l.part + commit, commit: l.commit + commit, site: l.site + commit, store: l.store + commit}
+}
+
 // boardStop is the cancellation cause for a shutdown triggered by a board event. The process does not exit in
 // that case.
 type boardStop struct{ board.Event }
@@ -42,7 +47,7 @@ func (a *Agent) stop(parts *part.Supervisor, cause error) error {
 	if !byBoard && !a.restartsAfter(cause) { // the process will exit
 		a.notifyManager("STOPPING=1")
 	}
-	limits := &normalStop
+	limits := normalStop.extendedBy(a.site.Replicas.SlowCommit())
 	if event.Kind == board.PowerFailed {
 		limits = &powerFailStop
 		a.reporter.Reports.SkipLast()

@@ -146,7 +146,9 @@ func (s *Site) PeersWithDeadLetters() []string {
 
 // CreateTable creates the stream that backs a table, unless the site already has it.
 func (s *Site) CreateTable(ctx context.Context, c metadata.StreamConfig) error {
-	if _, ok := s.Stream(c.Name); ok {
+	// After a restart, Image may include a change that is never committed. Writes would wait for that stream forever.
+	exists := func() bool { return s.Agreed().Streams[c.Name] != nil }
+	if exists() {
 		return nil
 	}
 	changed, cancel := s.Quorum.Watch()
@@ -154,12 +156,10 @@ func (s *Site) CreateTable(ctx context.Context, c metadata.StreamConfig) error {
 	if _, err := s.Submit(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}}); err != nil {
 		return err
 	}
-	for {
-		if _, ok := s.Stream(c.Name); ok {
-			return nil
-		}
+	for !exists() {
 		if err := retry.Await(ctx, changed); err != nil {
 			return err
 		}
 	}
+	return nil
 }

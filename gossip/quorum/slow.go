@@ -168,6 +168,18 @@ type election struct {
 	leader    metadata.NodeID
 }
 
+// mildlySlow is the FlushSeconds up to which a leader's disk is no worse than one that stalls now and then.
+const mildlySlow = 2
+
+// hasBetterDisk reports whether m's disk is worth an election. Cards that are equally worn count as slow and as stalling
+// by turns, and each election on them stops the site for many seconds.
+func hasBetterDisk(m, leader gossip.Member) bool {
+	if diskState(leader) == controller.DiskSlow && leader.Meta.FlushSeconds <= mildlySlow {
+		return diskState(m) == controller.DiskHealthy
+	}
+	return diskState(m) < diskState(leader)
+}
+
 // shouldReplace reports whether the gateway named self should start an election to replace the raft leader.
 func shouldReplace(self string, leader gossip.Member, members []gossip.Member, voters []string) bool {
 	isMajority := func(names []string) bool {
@@ -177,7 +189,7 @@ func shouldReplace(self string, leader gossip.Member, members []gossip.Member, v
 	slow := leader.State != gossip.Dead && !cutOff(leader)
 	var able []string
 	for _, m := range members {
-		isBetter := !slow || diskState(m) < diskState(leader)
+		isBetter := !slow || hasBetterDisk(m, leader)
 		if present(m) && !cutOff(m) && isBetter {
 			able = append(able, m.Name)
 		}

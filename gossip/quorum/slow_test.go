@@ -63,6 +63,9 @@ func TestLeaderIsReplacedByBetterDisks(t *testing.T) {
 		{stalled, good, good, true},
 		{stalled, good, stalled, false},
 		{hangs, stalled, stalled, true},
+		{gossip.Meta{FlushSeconds: 1}, good, good, true},
+		{gossip.Meta{FlushSeconds: 1}, stalled, stalled, false},
+		{gossip.Meta{FlushSeconds: 5}, stalled, stalled, true},
 		{gossip.Meta{RaftFailing: true}, stalled, stalled, true},
 		{hangs, good, hangs, false},
 	} {

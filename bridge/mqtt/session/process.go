@@ -189,7 +189,7 @@ func (d *Durable) removeProcesses(processes map[uint32]bool) {
 	for id := range processes {
 		changes = append(changes, table.Change{Key: processKey(id)})
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), d.c.Table.Timeout(writeTimeout))
+	ctx, cancel := context.WithTimeout(context.Background(), writeTimeout)
 	defer cancel()
 	d.c.Table.PutAll(ctx, changes)
 }

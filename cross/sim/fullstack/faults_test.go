@@ -201,6 +201,7 @@ func (s *site) replaceDisk(g *gateway, _ time.Duration) func() {
 		return g.boot // it is now the last in-sync replica, so with a new disk only an operator could elect a leader
 	}
 	g.disk = newJournalDisk()
+	g.isEmpty = true
 	if err := os.RemoveAll(g.dataDir()); err != nil {
 		s.t.Fatal(err)
 	}

@@ -38,6 +38,7 @@ type gateway struct {
 	process   *process          // nil while it is down
 	disk      *vfstest.PowerCut // the journal of the running process, or of the next one
 	starts    int
+	isEmpty   bool // it has a new disk, and none of the site's metadata yet
 	cut       map[*gateway]bool
 	outages   int // number of uplink outages in progress
 }

@@ -40,7 +40,11 @@ func (s *site) strictConfig() metadata.StreamConfig {
 // have left it. Some of them only lose their disk and keep running. The others must acknowledge and drain
 // without them.
 func (s *site) checkLiveness() {
-	dead := s.shuffled()[:(len(s.gateways)-1)/2]
+	order := s.shuffled()
+	if i := slices.IndexFunc(order, func(g *gateway) bool { return g.isEmpty }); i > 0 {
+		order[0], order[i] = order[i], order[0] // it can't vote yet, so it is already one of the failures
+	}
+	dead := order[:(len(s.gateways)-1)/2]
 	if len(s.gateways) == 2 {
 		dead = s.gateways[1:] // the standby
 	}

@@ -92,6 +92,10 @@ func (s *site) checkLogLine(line []byte) {
 	if !logsLoss.Match(line) {
 		return
 	}
+	isFromDead := func(g *gateway) bool { return g.process == nil && bytes.Contains(line, []byte(" gateway="+g.name+" ")) }
+	if slices.ContainsFunc(s.gateways, isFromDead) {
+		return // the goroutine in which the power was cut runs on until it blocks, and all its reads fail
+	}
 	upstreamLostRecords := slices.ContainsFunc(s.ledger.records, func(r publishedRecord) bool { return r.lostUpstream })
 	isAboutDrain := bytes.Contains(line, []byte("were drained"))
 	if len(s.fsyncLosses) == 0 && !(isAboutDrain && upstreamLostRecords) {

@@ -89,6 +89,7 @@ func (p *process) Tap(values ...any) {
 		case context.Context:
 			context.AfterFunc(v, func() { p.hasStoppedReplicas = true })
 		case *metadata.Image:
+			p.g.isEmpty = false
 			p.s.observe(v)
 		case *drain.Config:
 			p.tapDrain(v)
