@@ -29,9 +29,12 @@ var (
 	powerFailStop = stopLimits{part: 200 * time.Millisecond, commit: 1500 * time.Millisecond, site: 150 * time.Millisecond, store: 3 * time.Second}
 )
 
-// extendedBy returns limits that leave each step the time for a commit on slow disks.
+// extendedBy returns limits whose short steps have the time for a commit on slow disks. They at most double, so that a stop
+// on a disk that hangs stays within process.MaxStop.
 func (l stopLimits) extendedBy(commit time.Duration) *stopLimits {
-	return &stopLimits{part: l.part + commit, commit: l.commit + commit, site: l.site + commit, store: l.store + commit}
+	l.part += min(commit, l.part)
+	l.site += min(commit, l.site)
+	return &l
 }
 
 // boardStop is the cancellation cause for a shutdown triggered by a board event. The process does not exit in

@@ -134,8 +134,9 @@ func (timers stallTimers) isStalled(stream string, seen observation, now time.Ti
 	gap := now.Sub(t.checkedAt)
 	hasProgressed := seen.backlog < t.seen.backlog || seen.released > t.seen.released
 	isNewCheck := seen.backlog == 0 && gap > maxCheckGap // whether the upstream has lost records
+	isNew := !isKnown || isNewCheck
 	switch {
-	case !isKnown || hasProgressed || isNewCheck || timers.awaitsOlder(stream, now):
+	case isNew || hasProgressed || timers.awaitsOlder(stream, now):
 		t = stallTimer{}
 	case !seen.hasUplink:
 		t.noteOutage()

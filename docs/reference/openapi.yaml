@@ -1063,7 +1063,7 @@ components:
           description: 'considered dead: it leads no partitions and is in no ISR'
           type: boolean
         flush_seconds:
-          description: duration of a flush, rounded down; 0 on a healthy disk
+          description: duration of a flush, rounded; 0 on a healthy disk
           format: int64
           type: integer
         has_dead_letters:
@@ -2201,7 +2201,7 @@ components:
           format: int64
           type: integer
         flush_seconds:
-          description: duration of a recent flush, in the slowest lane; at least 1 while the disk keeps turning slow
+          description: duration of a recent flush, in the slowest lane; at least 0.5 while the disk keeps turning slow
           type: number
         forecast:
           $ref: '#/components/schemas/Forecast'

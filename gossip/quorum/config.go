@@ -91,7 +91,7 @@ type Profile struct {
 }
 
 // Wired returns the profile for gateways on a wired network. A shorter Heartbeat would not help, because
-// gossip takes 0.8 to 1 s to detect that a gateway has stopped.
+// gossip takes about a second to detect that a gateway has stopped.
 func Wired() Profile {
 	return Profile{Heartbeat: 500 * time.Millisecond, Election: 500 * time.Millisecond, Lease: 500 * time.Millisecond,
 		Commit: time.Second, Overdue: 3 * time.Second, Rank: 80 * time.Millisecond}

@@ -21,8 +21,7 @@ import (
 )
 
 const (
-	keeperTick     = time.Second
-	proposeTimeout = diskTimeout
+	keeperTick = time.Second
 	// unseenGrace is how long after startup a member may be missing from gossip before it is considered dead.
 	// Gossip takes a while to discover all members.
 	unseenGrace = 10 * time.Second
@@ -163,7 +162,7 @@ func (k *Keeper) readyToLead(ctx context.Context) bool {
 		return false
 	}
 	if k.leaderSince.IsZero() {
-		if q.await(ctx, func() raft.Future { return q.raft.Barrier(proposeTimeout) }) != nil {
+		if q.await(ctx, func() raft.Future { return q.raft.Barrier(diskTimeout) }) != nil {
 			return false
 		}
 		k.leaderSince = time.Now()

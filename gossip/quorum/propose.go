@@ -23,8 +23,8 @@ import (
 // encoding exceeds [MaxChangeBytes], or [metadata.ErrInvalid] if it does not have exactly one kind. Test for
 // ErrUnknownOutcome first, because it can be combined with ErrStopped.
 //
-// Callers need no timeout. Once a leader has the change, Propose waits for as long as slow disks may need, but
-// gives up when that leader is replaced.
+// Callers need no timeout. Once a leader has the change, Propose waits until that leader is replaced, or for the
+// minute that slow disks may need.
 func (q *Quorum) Propose(ctx context.Context, c metadata.Change) (metadata.Result, error) {
 	if c.At == 0 {
 		c.At = time.Now().UnixMilli()

@@ -94,15 +94,15 @@ func (q *Quorum) startChange(s step) raft.Future {
 	switch s.action {
 	case add, move:
 		if s.server.Voter {
-			return q.raft.AddVoter(id, addr, 0, proposeTimeout)
+			return q.raft.AddVoter(id, addr, 0, diskTimeout)
 		}
-		return q.raft.AddNonvoter(id, addr, 0, proposeTimeout)
+		return q.raft.AddNonvoter(id, addr, 0, diskTimeout)
 	case promote:
-		return q.raft.AddVoter(id, addr, 0, proposeTimeout)
+		return q.raft.AddVoter(id, addr, 0, diskTimeout)
 	case demote:
-		return q.raft.DemoteVoter(id, 0, proposeTimeout)
+		return q.raft.DemoteVoter(id, 0, diskTimeout)
 	default:
-		return q.raft.RemoveServer(id, 0, proposeTimeout)
+		return q.raft.RemoveServer(id, 0, diskTimeout)
 	}
 }
 
@@ -245,13 +245,14 @@ func promotions(spare []Server) (list []step) {
 func (v *view) voterChanges() []step {
 	voters, gone, spare := v.roles()
 	want := votersFor(len(v.servers))
+	canShrink := len(voters) > 3 && len(voters)-len(gone) <= 3
 	switch {
 	case len(voters) > want:
 		return []step{{demote, v.voterToDemote(voters, gone)}}
 	case len(voters) == 1 && len(spare) == 1: // two voters would each be a single point of failure
 	case len(voters) < want && len(spare) > 0:
 		return promotions(spare)
-	case len(voters) == 4 && len(gone) > 0, len(voters) == 5 && len(gone) > 1:
+	case canShrink:
 		// There is no replacement, but fewer voters make for a smaller majority: 2 of 3 instead of 3 of 5.
 		return []step{{demote, gone[0]}}
 	}
