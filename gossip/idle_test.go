@@ -138,9 +138,11 @@ func TestFailureDetectionTime(t *testing.T) {
 		busy bool
 		most time.Duration
 	}{"busy": {true, 1250 * time.Millisecond}, "idle": {false, 1400 * time.Millisecond}} {
+		c.most += Wired().ProbeTimeout // the last attempt to reach it: see confirm.go
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			const times, longest = 12, 2 * time.Second
+			const times = 12
+			longest := 2*time.Second + Wired().ProbeTimeout
 			var all time.Duration
 			for range times {
 				synctest.Test(t, func(t *testing.T) {

@@ -38,14 +38,16 @@ func (s *ReplicatedSite) Promote(_ context.Context, req api.MemberRequest) error
 	if err := s.status(s.Image()).CheckPromotion(req.Name); err != nil {
 		return err
 	}
-	return s.store.State().PutSync(promoteKey, []byte(s.ID()))
+	err := s.store.State().PutSync(promoteKey, []byte(s.ID()))
+	s.isPromoted.Store(err == nil) // not earlier: on a slow disk, the restart would cut off the response
+	return err
 }
 
 // checkRole returns process.ErrRestart if this gateway or another one was promoted. A replaced primary has to
 // step down by itself, because it is a majority of its own and would continue as a second site.
 func (s *ReplicatedSite) checkRole() error {
 	state := s.store.State()
-	if len(state.Get(promoteKey)) > 0 {
+	if s.isPromoted.Load() {
 		s.log.Warn("this standby restarts as the primary")
 		return process.ErrRestart
 	}

@@ -62,7 +62,7 @@ func (d *draft) removeMember(r *metadata.RemoveMember) metadata.Result {
 	case !ok:
 		return unknownMember(r.Node)
 	case !m.Fenced && !m.Evacuated:
-		return reject(metadata.ErrNotAllowed, "%s is alive; shut it down or evacuate it first: `cistern site evacuate %s`", m.Name, m.Name)
+		return reject(metadata.ErrNotAllowed, "%s is alive; shut it down or evacuate it first: `cistern site evacuate %s`. If it is down already, try again in 15 s", m.Name, m.Name)
 	}
 	if needed := neededBy(d.img, &m); len(needed) > 0 {
 		return reject(metadata.ErrNotAllowed, "%s is needed: without it, too few replicas of %s are in sync; wait until others have caught up, "+

@@ -102,7 +102,7 @@ func (q *Quorum) hasLongestLog(b ballot) bool {
 		return true
 	}
 	others := slices.DeleteFunc(voterNames(q.Servers()), func(name string) bool { return name == q.c.Name || name == b.candidate })
-	if slices.ContainsFunc(q.queryAll(others, queryTimeout), func(resp response) bool { return b.last.isBefore(entryID{resp.Last, resp.LastTerm}) }) {
+	if slices.ContainsFunc(q.queryAll(others), func(resp response) bool { return b.last.isBefore(entryID{resp.Last, resp.LastTerm}) }) {
 		return false
 	}
 	q.restored.longest.Store(&b)
@@ -116,8 +116,8 @@ func (e entryID) isBefore(o entryID) bool {
 
 // queryAll requests the status of the named gateways. It returns the responses of those that are reachable
 // and have a log of this site.
-func (q *Quorum) queryAll(names []string, timeout time.Duration) (responses []response) {
-	ctx, cancel := context.WithTimeout(context.Background(), timeout+time.Duration(q.distance.Load()))
+func (q *Quorum) queryAll(names []string) (responses []response) {
+	ctx, cancel := context.WithTimeout(context.Background(), queryTimeout+time.Duration(q.distance.Load()))
 	defer cancel()
 	var wg sync.WaitGroup
 	all := make([]response, len(names))

@@ -166,6 +166,23 @@ func TestSlowCandidatesDoNotSplitTheVote(t *testing.T) {
 	})
 }
 
+// A follower whose cable is pulled may see the leader dead while the other follower still seems alive.
+func TestIsolatedFollowerKeepsItsTerm(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newFormedSite(t, "a", "b", "c")
+		leader, term := s.leader(), s.term()
+		follower := s.others(leader)[0]
+		s.net.isolate(follower, true)
+		s.nodes[follower].q.Suspect(leader)
+		time.Sleep(4 * time.Second)
+		s.net.isolate(follower, false)
+		time.Sleep(time.Minute)
+		if got := s.leader(); got != leader || s.term() != term {
+			t.Errorf("%s leads in term %d, want %s in %d", got, s.term(), leader, term)
+		}
+	})
+}
+
 // A change that was forwarded to a leader whose disk hangs ends when that leader is replaced, and not only after diskTimeout.
 func TestForwardedChangeEndsWithItsLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

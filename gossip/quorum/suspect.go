@@ -66,16 +66,19 @@ func (q *Quorum) isNext(r *raft.Raft, name string) bool {
 	return err == nil && voted < r.CurrentTerm()
 }
 
-// couldWin reports whether a majority is left without the suspect and the voters that are busy with another election.
-// A candidate asks for votes only after it has written its term, which on a slow disk takes far longer than Profile.Rank.
+// couldWin reports whether a majority responds, without the suspect and the voters that are busy with another election.
+// It stands in for the pre-vote that this kind of election skips:
+//
+//   - A gateway that is cut off must not raise its term, or it would depose a healthy leader when it returns.
+//   - A candidate asks for votes only after it has written its term, which on a slow disk takes far longer than Profile.Rank.
 func (q *Quorum) couldWin(suspect string) bool {
 	voters := voterNames(q.Servers())
 	others := slices.DeleteFunc(slices.Clone(voters), func(v string) bool { return v == suspect || v == q.c.Name })
-	free := len(others) + 1
+	free := 1
 	own := q.lastEntry()
-	for _, resp := range q.queryAll(others, q.c.Profile.Rank) {
-		if resp.Voting && !(entryID{resp.Last, resp.LastTerm}).isBefore(own) {
-			free--
+	for _, resp := range q.queryAll(others) {
+		if !resp.Voting || (entryID{resp.Last, resp.LastTerm}).isBefore(own) {
+			free++
 		}
 	}
 	return free > len(voters)/2

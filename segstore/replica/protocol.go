@@ -895,7 +895,9 @@ func (p *Partition) isExcludedFromISR(now time.Duration, n metadata.NodeID) bool
 		return true
 	}
 	flush := p.slowFlush(n)
-	if flush == 0 || (metadata.IsTable(p.id.Stream) && now >= p.followers[n].rejoinAt) {
+	mayRejoinTable := metadata.IsTable(p.id.Stream) && now >= p.followers[n].rejoinAt
+	isNewReplica := slices.Contains(p.state.Adding, n) // its reassignment ends only when it has joined, and holds up others
+	if flush == 0 || mayRejoinTable || isNewReplica {
 		return false
 	}
 	faster := slices.DeleteFunc(p.stayingInSync(now), func(o metadata.NodeID) bool { return 2*p.slowFlush(o) >= flush })

@@ -139,6 +139,19 @@ func TestSlowFollowerJoinsISR(t *testing.T) {
 	}
 }
 
+// Otherwise the reassignment would never end, and use up the controller's budget for moves.
+func TestSlowNewReplicaJoinsISR(t *testing.T) {
+	site := newManualSite(t)
+	leader := site.gateways[A]
+	leader.opt.SlowFlush = func(n metadata.NodeID) time.Duration { return map[metadata.NodeID]time.Duration{C: time.Second}[n] }
+	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
+	leader.state.Adding = []metadata.NodeID{C}
+	site.replicate(1, A, B, C)
+	if a := leader.requestedISR; a == nil || len(a.ISR) != 3 {
+		t.Errorf("A requests %+v, want all three gateways", a)
+	}
+}
+
 // A follower does not lag while it flushes as fast as its leader.
 func TestSlowLeaderWaitsForSlowFollower(t *testing.T) {
 	site := newManualSite(t)

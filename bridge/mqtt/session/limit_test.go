@@ -134,6 +134,7 @@ func TestNewGatewayDies(t *testing.T) {
 // not ends with its connection.
 func TestTooManyUnwrittenSessions(t *testing.T) {
 	s := New(Config{})
+	s.c.Table = new(table.Table)
 	written := &client{conn: &Client{Expiry: 60}, changes: 1, written: 1}
 	s.dirty = make([]*client, maxUnwritten)
 	s.awaitNew(t.Context(), written, 1)
