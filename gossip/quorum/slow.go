@@ -113,10 +113,12 @@ func (k *Keeper) replaceLeader(members []gossip.Member) {
 		return
 	}
 	at := slices.IndexFunc(members, func(m gossip.Member) bool { return m.Name == leader })
-	if self || at < 0 || k.following.contradicts(members[at]) {
+	if self || at < 0 {
 		return
 	}
-	if !shouldReplace(k.Quorum.c.Name, members[at], members, voterNames(k.Quorum.Servers())) {
+	voters := voterNames(k.Quorum.Servers())
+	isStale := k.following.contradicts(members[at]) || isDeathUnwitnessed(members[at], members, voters)
+	if isStale || !shouldReplace(k.Quorum.c.Name, members[at], members, voters) {
 		return
 	}
 	next := challenge{leader, diskState(members[at]), k.Quorum.raft.CurrentTerm(), time.Now()}

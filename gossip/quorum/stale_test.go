@@ -44,6 +44,23 @@ func TestReturningFollowerKeepsLeader(t *testing.T) {
 	}
 }
 
+// The cut is too short for raft to notice. Afterward gossip finds the other follower before the leader.
+func TestFollowerKeepsLeaderAfterShortCut(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newFormedSite(t, names(3)...)
+		leader, term := s.leader(), s.term()
+		follower, other := s.others(leader)[0], s.others(leader)[1]
+		time.Sleep(healGrace)
+		s.see(follower, gossip.Dead, other, leader)
+		time.Sleep(keeperTick)
+		s.see(follower, gossip.Alive, other)
+		time.Sleep(keeperTick)
+		if s.term() != term {
+			t.Errorf("the term is %d, want %d", s.term(), term)
+		}
+	})
+}
+
 // The switch restarts, so all see each other dead. Raft elects a leader before gossip has found everybody again.
 func TestNewLeaderAwaitsGossip(t *testing.T) {
 	for name, c := range map[string]struct {

@@ -74,13 +74,25 @@ func drainAndShutDown(ctx context.Context, g *gateway) error {
 	if err := g.device.stop(); err != nil {
 		return err
 	}
-	if err := g.AwaitStatus(ctx, func(d *api.Document) bool { return d.BacklogTotal().Records == 0 }); err != nil {
+	if err := g.AwaitStatus(ctx, hasNoBacklog); err != nil {
 		return err
 	}
 	if err := g.shutDown(); err != nil {
 		return err
 	}
 	return g.replaceDevice()
+}
+
+// hasNoBacklog ignores the newest records of the partitions that other gateways drain. Their devices keep publishing, so a
+// follower always has some that may be acknowledged.
+func hasNoBacklog(d *api.Document) bool {
+	records := d.BacklogTotal().Records
+	for _, p := range d.Partitions() {
+		if !d.Drains(p) {
+			records -= min(p.MaybeAcked, p.Backlog.Records)
+		}
+	}
+	return records == 0
 }
 
 // awaitRecords waits until n new records are acknowledged. Meanwhile it acts on the warnings of all gateways

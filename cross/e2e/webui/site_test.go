@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"net"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -151,6 +152,10 @@ func (s *site) publish(ctx context.Context, device mqtt.Client, topic string) {
 
 // connect connects a device. With a password, it authenticates with its client ID as the user name.
 func connect(t *testing.T, g *rig.Gateway, client, password string) (mqtt.Client, error) {
+	await.True(t, func() bool { // a gateway responds to status requests first
+		conn, err := net.Dial("tcp", g.Address)
+		return err == nil && conn.Close() == nil
+	}, "the MQTT listener")
 	options := mqtt.NewClientOptions().AddBroker("tcp://" + g.Address).SetClientID(client).SetProtocolVersion(4)
 	if password != "" {
 		options.SetUsername(client).SetPassword(password)
