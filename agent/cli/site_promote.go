@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -61,7 +62,8 @@ func (r *removal) promoteRunning(c *cobra.Command, client *api.Client, d *api.Do
 	if err := confirm(c, primary); err != nil {
 		return err
 	}
-	if err := api.Promote.Send(c.Context(), client, api.MemberRequest{Name: primary}); err != nil {
+	// On a slow disk, the restart can cut off the response. The status then shows the outcome.
+	if err := api.Promote.Send(c.Context(), client, api.MemberRequest{Name: primary}); err != nil && !errors.Is(err, api.ErrHungUp) {
 		return err
 	}
 	if err := awaitPromoted(c.Context(), client, d.Site.ID); err != nil {

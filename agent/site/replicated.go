@@ -58,8 +58,6 @@ type ReplicatedSite struct {
 	owner logOwner               // owner of the local logs; only used by run
 	lost  []metadata.PartitionID // partitions with lost records not yet reported to the site; only used by registrar
 
-	isPromoted atomic.Bool // the gateway must restart as the primary
-
 	starts  uint64        // Dir.starts when this process started
 	random  uint64        // part of the store incarnation; see storeIdentity
 	skipped atomic.Uint64 // part of the store incarnation; see skipIncarnations

@@ -38,16 +38,14 @@ func (s *ReplicatedSite) Promote(_ context.Context, req api.MemberRequest) error
 	if err := s.status(s.Image()).CheckPromotion(req.Name); err != nil {
 		return err
 	}
-	err := s.store.State().PutSync(promoteKey, []byte(s.ID()))
-	s.isPromoted.Store(err == nil) // not earlier: on a slow disk, the restart would cut off the response
-	return err
+	return s.store.State().PutSync(promoteKey, []byte(s.ID()))
 }
 
 // checkRole returns process.ErrRestart if this gateway or another one was promoted. A replaced primary has to
 // step down by itself, because it is a majority of its own and would continue as a second site.
 func (s *ReplicatedSite) checkRole() error {
 	state := s.store.State()
-	if s.isPromoted.Load() {
+	if len(state.Get(promoteKey)) > 0 {
 		s.log.Warn("this standby restarts as the primary")
 		return process.ErrRestart
 	}

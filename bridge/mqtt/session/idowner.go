@@ -154,7 +154,7 @@ func (d *Durable) writeOwners(ctx context.Context) bool {
 	if idle {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, d.c.Table.Timeout(writeTimeout))
+	ctx, cancel := context.WithTimeout(ctx, d.c.IDOwners.Timeout(writeTimeout))
 	defer cancel()
 	// A gateway that has just started or was partitioned may not know that an ID already has an owner.
 	if d.c.IDOwners.AwaitCaughtUp(ctx) != nil {
@@ -225,7 +225,7 @@ func (d *Durable) expireOwners(ctx context.Context) {
 		}
 	}
 	if len(changes) > 0 {
-		ctx, cancel := context.WithTimeout(ctx, d.c.Table.Timeout(writeTimeout))
+		ctx, cancel := context.WithTimeout(ctx, d.c.IDOwners.Timeout(writeTimeout))
 		defer cancel()
 		d.c.IDOwners.PutAll(ctx, changes) // after an error, the next call finds them again
 	}
