@@ -121,8 +121,9 @@ type growthTracker struct {
 	failure  string
 	failedAt time.Time
 
-	ackedAt    time.Time
-	unanswered int // attempts since then that have ended with batches in flight, not counting those before an outage
+	leaseWaitAt time.Time // see awaitsLease
+	ackedAt     time.Time
+	unanswered  int // attempts since then that have ended with batches in flight, not counting those before an outage
 }
 
 // addLow records a low point. underway is the part of the backlog to exclude from it.
@@ -266,6 +267,18 @@ func (a *attempt) waitsFor() activity {
 // recentAck covers the time between an acknowledgment and the next batch.
 const recentAck = 5 * time.Second
 
+// leaseTakeover covers the wait for the lease of a drainer that has failed: see lease.TakeoverTime.
+const leaseTakeover = 45 * time.Second
+
+// awaitsLease records that another gateway holds the flow's lease. For a while that counts as progress, or each failover
+// would bring newer records closer to overtaking an orphaned log.
+func (f *flow) awaitsLease() {
+	f.setState(status.DrainWaiting, "another gateway drains these records")
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.growth.leaseWaitAt = time.Now()
+}
+
 // SendingOrphans returns the orphaned streams that are being drained as fast as the uplink and its limits allow, even if
 // that means that their cursors do not move for minutes. It may list a stream more than once.
 func (d *Drainer) SendingOrphans() []string {
@@ -290,7 +303,7 @@ func (d *Drainer) SendingOrphans() []string {
 func (p *partition) uplinkUse() (sends, awaitsMemory bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	sends = time.Since(p.growth.ackedAt) < recentAck
+	sends = time.Since(p.growth.ackedAt) < recentAck || time.Since(p.growth.leaseWaitAt) < leaseTakeover
 	mayBeAnswered := p.growth.unanswered <= 1 // on a slow link one timeout is normal, and the next request gets more time
 	for i, f := range append(slices.Clone(p.older), p.live) {
 		switch w := &f.work; {

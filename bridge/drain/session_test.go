@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"cistern/bridge/drain/lease"
 	"cistern/gossip/metadata"
 )
 
@@ -337,6 +338,12 @@ func TestSendingOrphans(t *testing.T) {
 		check("after one timeout", time.Minute, true)
 		fail(b.sink.take(), errors.New("timeout"))
 		check("after two", time.Minute, false)
+		b.sink.mu.Lock()
+		onWait := b.sink.opened[0].OnWait
+		b.sink.mu.Unlock()
+		onWait()
+		check("while it takes over a failed drainer's lease", lease.TakeoverTime, true)
+		check("if the lease stays taken", time.Minute, false)
 		b.respond(b.sink.take())
 		check("after an acknowledgment", time.Minute, true)
 		b.respondAll()

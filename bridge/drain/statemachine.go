@@ -505,7 +505,7 @@ func (f *flow) awaitLimiter(ctx context.Context) {
 // attempt opens a sender and sends records until something fails.
 func (f *flow) attempt(ctx context.Context) error {
 	opts := OpenOptions{Flow: f.kind, Old: f.old, First: f.first, Locate: f.locate}
-	opts.OnWait = func() { f.setState(status.DrainWaiting, "another gateway drains these records") }
+	opts.OnWait = f.awaitsLease
 	if f.undeclared {
 		opts.NoRecreate = f.lastTarget()
 	}
