@@ -24,7 +24,7 @@ import (
 	"cistern/agent/host/process"
 	"cistern/firmware/board"
 	"cistern/gossip/base/await"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // boardGateway is a gateway with a fake board. A restart creates a new agent rather than a new process.
@@ -162,7 +162,7 @@ func (g *boardGateway) failUnderLoad() (acked []string, failedAt time.Time) {
 	for i := range devices {
 		publishers.Go(func() {
 			values[i] = publishUntilStop(g, address, fmt.Sprint("d", i), func() {
-				retry.Wake(counted)
+				chans.Wake(counted)
 			})
 		})
 	}

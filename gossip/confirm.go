@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 )
 
@@ -25,7 +26,7 @@ type deathReport struct {
 func (m *Membership) confirmLoop(ctx context.Context, list *memberlist.Memberlist) {
 	var checks sync.WaitGroup
 	defer checks.Wait()
-	for retry.Await(ctx, m.roster.reported) == nil {
+	for chans.Await(ctx, m.roster.reported) == nil {
 		for _, report := range m.roster.takeReports() {
 			checks.Go(func() { m.checkReport(ctx, list, report) })
 		}
@@ -41,12 +42,12 @@ func (m *Membership) checkReport(ctx context.Context, list *memberlist.Memberlis
 	defer attempts.Wait()
 	attempts.Go(func() {
 		if ping(list, x) == nil {
-			retry.Wake(responded)
+			chans.Wake(responded)
 		}
 	})
 	attempts.Go(func() { // a ping misses a member that is distant, or whose UDP is blocked
 		if _, err := list.Join([]string{x.Addr}); err == nil && ctx.Err() == nil {
-			retry.Wake(responded)
+			chans.Wake(responded)
 			_, _ = list.Join([]string{x.Addr}) // the first exchange has told it of its death, and this one fetches the refutation
 		}
 	})

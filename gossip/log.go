@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/loglimit"
 )
 
 const maxQueuedLines = 64 // capacity of the queue for memberlist's log lines
@@ -17,11 +17,11 @@ const maxQueuedLines = 64 // capacity of the queue for memberlist's log lines
 type logWriter struct {
 	log     *slog.Logger
 	queue   chan string
-	limiter *retry.LogLimiter
+	limiter *loglimit.Logger
 }
 
 func newLogWriter(log *slog.Logger) *logWriter {
-	return &logWriter{log: log, queue: make(chan string, maxQueuedLines), limiter: retry.NewLogLimiter(log)}
+	return &logWriter{log: log, queue: make(chan string, maxQueuedLines), limiter: loglimit.New(log)}
 }
 
 // Write implements io.Writer. memberlist writes one line per call.

@@ -14,7 +14,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/transport/sitekey"
 )
 
@@ -211,7 +211,7 @@ func (m *Membership) UpdateMeta(change func(*Meta)) error {
 	m.meta = meta
 	m.encoded = encoded
 	m.roster.markAlive(m.config.Name, m.Addr(), meta)
-	retry.Wake(m.republish)
+	chans.Wake(m.republish)
 	return nil
 }
 

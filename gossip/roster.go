@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 )
 
@@ -31,7 +31,7 @@ type roster struct {
 	members   map[string]*Member
 	reports   map[string]*deathReport // those that are neither confirmed nor refuted yet
 	conflicts map[string]Conflict
-	watchers  retry.Watchers
+	watchers  chans.Watchers
 }
 
 func newRoster(self Member) *roster {
@@ -89,7 +89,7 @@ func (r *roster) reportDeath(name string) {
 		r.setAbsent(m)
 	default:
 		r.reports[name] = &deathReport{member: *m}
-		retry.Wake(r.reported)
+		chans.Wake(r.reported)
 	}
 }
 

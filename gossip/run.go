@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 )
 
@@ -63,7 +64,7 @@ func (m *Membership) Run(ctx context.Context) error {
 // publishLoop gossips this gateway's Meta after each change. It has its own goroutine because memberlist's
 // UpdateNode blocks until the new Meta has been sent.
 func (m *Membership) publishLoop(ctx context.Context, list *memberlist.Memberlist) {
-	for retry.Await(ctx, m.republish) == nil {
+	for chans.Await(ctx, m.republish) == nil {
 		// If this times out, the next push/pull carries the new Meta.
 		_ = m.spread(list, list.UpdateNode, republishInterval)
 		if retry.Sleep(ctx, republishInterval) != nil {
@@ -83,7 +84,7 @@ const (
 func (m *Membership) spreadLoop(ctx context.Context, list *memberlist.Memberlist) {
 	changed, unwatch := m.roster.watchers.Watch()
 	defer unwatch()
-	for retry.Await(ctx, changed) == nil {
+	for chans.Await(ctx, changed) == nil {
 		for range spreadBursts {
 			m.probeSome(list)
 			if retry.Sleep(ctx, spreadInterval) != nil {

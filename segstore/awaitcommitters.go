@@ -3,7 +3,7 @@ package segstore
 import (
 	"context"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // AwaitCommitters waits until every lane's committer has finished its current commit. It writes nothing, so a
@@ -15,7 +15,7 @@ func (s *Store) AwaitCommitters(ctx context.Context) error {
 		if !l.submit(&Group{Done: func(*Group) { close(ended) }}) {
 			return ErrClosed
 		}
-		if retry.Await(ctx, ended) != nil {
+		if chans.Await(ctx, ended) != nil {
 			return context.Cause(ctx)
 		}
 	}

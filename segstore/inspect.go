@@ -7,7 +7,7 @@ import (
 	"slices"
 	"sync"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/loglimit"
 	"cistern/gossip/metadata"
 	"cistern/segstore/packed"
 	"cistern/segstore/segment"
@@ -68,7 +68,7 @@ func inspect(fsys vfs.FS, dir string) (*Inspector, error) {
 		return nil, err
 	}
 	dryRun := vfs.NewDryRun(fsys)
-	s := &Store{cfg: cfg, fs: dryRun, clock: storeClock{Clock: cfg.Clock}, log: cfg.Logger, limiter: retry.NewLogLimiter(cfg.Logger)}
+	s := &Store{cfg: cfg, fs: dryRun, clock: storeClock{Clock: cfg.Clock}, log: cfg.Logger, limiter: loglimit.New(cfg.Logger)}
 	n := &Inspector{store: s}
 	if _, err := fsys.List(cfg.segmentDir()); err != nil && !n.hasManifest() { // a store that has lost all its segments still has a manifest
 		return nil, fmt.Errorf("%s holds no store: %w", dir, err)

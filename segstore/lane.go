@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/flushtime"
-	"cistern/gossip/base/retry"
 	"cistern/segstore/batch"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
@@ -176,7 +176,7 @@ func (l *lane) submit(g *Group) bool {
 }
 
 // wake wakes the lane's goroutine.
-func (l *lane) wake() { retry.Wake(l.signal) }
+func (l *lane) wake() { chans.Wake(l.signal) }
 
 // isDue reports whether a queued group's delay has expired or the lane is stopping. It acquires l.queueMu.
 func (l *lane) isDue() bool {

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/invariant"
-	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/segment"
 )
@@ -42,7 +42,7 @@ type Log struct {
 	packs       packSet
 	growth      growth
 	inFlight    []inFlight     // batches currently being written, if the log is replicated
-	watchers    retry.Watchers // woken when the high watermark moves
+	watchers    chans.Watchers // woken when the high watermark moves
 
 	dropped     int64  // total number of records dropped before they were drained
 	droppedAt   int64  // store age when a record was last dropped

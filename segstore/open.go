@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"cistern/gossip/base/incident"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/loglimit"
 	"cistern/gossip/metadata"
 	"cistern/segstore/packed"
 	"cistern/segstore/segment"
@@ -51,7 +51,7 @@ func Open(cfg Config) (*Store, error) {
 	}
 	began := time.Now()
 	s := &Store{
-		cfg: cfg, fs: cfg.FS, log: cfg.Logger, limiter: retry.NewLogLimiter(cfg.Logger),
+		cfg: cfg, fs: cfg.FS, log: cfg.Logger, limiter: loglimit.New(cfg.Logger),
 		streams: map[string]metadata.StreamConfig{}, logs: map[metadata.PartitionID]*Log{}, refs: map[uint32]*Log{},
 		segments:    newSegmentTable(),
 		reclaim:     make(chan struct{}, 1),

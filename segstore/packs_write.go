@@ -7,7 +7,7 @@ import (
 	"math"
 	"slices"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/sched"
 	"cistern/gossip/metadata"
 	"cistern/segstore/packed"
 	"cistern/segstore/segment"
@@ -36,7 +36,7 @@ type packWriter struct {
 	isPatch       bool
 	isUrgent      bool // a lane or a reader is waiting for the result
 	mergesPatches bool // the new packs replace the patches they cover; see repacker.overlaps
-	yielder       retry.Yielder
+	yielder       sched.Yielder
 }
 
 // writePatch stores a patch in one or more packs. The repacker's lock must be held.

@@ -10,7 +10,7 @@ import (
 	"sort"
 	"syscall"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/sched"
 	"cistern/segstore/batch"
 	"cistern/segstore/packed"
 	"cistern/segstore/segment"
@@ -249,7 +249,7 @@ func (l *Log) readRun(r run, offset int64, b bounds, buf []byte, maxSize int) ([
 	start := len(buf)
 	prevEnd := int64(-1)
 	err := l.store.files.with(slotFile(r.seg.slot), func(f vfs.File) error {
-		var y retry.Yielder
+		var y sched.Yielder
 		for i := 0; i < len(r.refs); {
 			y.Yield()
 			n := r.span(i, maxSize-(len(buf)-start))

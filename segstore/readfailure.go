@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 )
 
@@ -53,7 +53,7 @@ func failedRange(err error) (r offsets, ok bool) {
 
 // readFailures tracks the ranges whose last read failed with a device error.
 type readFailures struct {
-	watchers retry.Watchers
+	watchers chans.Watchers
 
 	mu     sync.Mutex
 	failed []readFailure // least recently read first

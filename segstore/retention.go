@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/incident"
-	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
@@ -236,7 +236,7 @@ func (s *Store) reviewExpired(seg *segmentInfo) {
 	seg.isAllPacked = live == 0
 	if expiring <= lasting && live+copied <= maxCopiedPerFreed*expired {
 		seg.isWasteful.Store(true)
-		retry.Wake(s.repackDue)
+		chans.Wake(s.repackDue)
 	}
 }
 

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
@@ -120,7 +120,7 @@ func (l *lane) seal() {
 	seg.sealed.Store(true)
 	l.store.pool.mayGrow.Store(true)
 	l.store.wake()
-	retry.Wake(l.store.repackDue)
+	chans.Wake(l.store.repackDue)
 }
 
 // writeFooter writes a segment's footer at the end of a file of the given size. If the file has been

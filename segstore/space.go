@@ -5,7 +5,7 @@ import (
 	"math"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // recordRange identifies the records of a log, up to an offset, that may keep a segment from being freed.
@@ -125,7 +125,7 @@ func (s *Store) findSurplus() {
 	surplus := now-s.noSurplusAt >= surplusDelay
 	s.pool.hasSurplus.Store(surplus)
 	if surplus {
-		retry.Wake(s.repackDue)
+		chans.Wake(s.repackDue)
 	}
 }
 

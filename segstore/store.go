@@ -14,6 +14,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"cistern/gossip/base/chans"
+	"cistern/gossip/base/loglimit"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/segment"
@@ -144,12 +146,12 @@ type Store struct {
 
 	readFailures readFailures
 
-	unreplicated  atomic.Bool       // see SetWithoutReplicas
-	lossesMu      sync.Mutex        // held while modifying Losses
-	lossesNew     atomic.Bool       // some Losses are not yet durable
-	lossesFinal   atomic.Bool       // it is known that no read can withdraw a loss
-	lossWithdrawn atomic.Bool       // see HasWithdrawnLoss
-	limiter       *retry.LogLimiter // a disk that lost one range may have lost a thousand; the status lists them all
+	unreplicated  atomic.Bool      // see SetWithoutReplicas
+	lossesMu      sync.Mutex       // held while modifying Losses
+	lossesNew     atomic.Bool      // some Losses are not yet durable
+	lossesFinal   atomic.Bool      // it is known that no read can withdraw a loss
+	lossWithdrawn atomic.Bool      // see HasWithdrawnLoss
+	limiter       *loglimit.Logger // a disk that lost one range may have lost a thousand; the status lists them all
 }
 
 func (c *Config) setDefaults() error {
@@ -301,7 +303,7 @@ func (s *Store) repackInBackground(ctx context.Context) {
 }
 
 // wake makes Run start its next iteration immediately.
-func (s *Store) wake() { retry.Wake(s.reclaim) }
+func (s *Store) wake() { chans.Wake(s.reclaim) }
 
 // Close commits the queued groups, saves the state entries and unlocks the directory. Subsequent appends fail
 // with [ErrClosed]. Close returns any error from [Store.SaveState] or from writing the manifest; the store is

@@ -13,8 +13,8 @@ import (
 	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/status"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/human"
-	"cistern/gossip/base/retry"
 )
 
 const drainHelp = `Drain shows how the running gateway is sending its records upstream: the backlog
@@ -92,7 +92,7 @@ func (v *drainView) run(c *cobra.Command, client *api.Client, _ []string) error 
 		if v.untilEmpty && localBacklog(d).Records == 0 {
 			return checkOtherDrainers(d)
 		}
-		if retry.Await(c.Context(), tick.C) != nil {
+		if chans.Await(c.Context(), tick.C) != nil {
 			return v.interrupted()
 		}
 	}

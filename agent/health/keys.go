@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 )
 
@@ -111,7 +111,7 @@ func (r *Reports) storeMembers(k memberKeys) {
 func (r *Reports) checkMembers() {
 	if k, ok := r.currentMembers(); ok && !slices.Equal(k.Current, r.checkedMembers) {
 		r.checkedMembers = k.Current
-		retry.Wake(r.urgent)
+		chans.Wake(r.urgent)
 	}
 }
 

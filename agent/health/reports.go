@@ -17,8 +17,8 @@ import (
 	"cistern/agent/health/digest"
 	"cistern/bridge/drain"
 	"cistern/bridge/status"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/metric"
-	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
 
@@ -122,13 +122,13 @@ func (r *Reports) run(ctx context.Context) error {
 }
 
 // SendSoon makes the next report due now. It does not block.
-func (r *Reports) SendSoon() { retry.Wake(r.wake) }
+func (r *Reports) SendSoon() { chans.Wake(r.wake) }
 
 // SendFirst makes the next report due now, regardless of reportsPerMinute, unless the upstream has already
 // accepted one. It does not block.
 func (r *Reports) SendFirst() {
 	if r.cfg.Poster != nil && !r.hasPosted.Load() {
-		retry.Wake(r.urgent)
+		chans.Wake(r.urgent)
 	}
 }
 
@@ -171,7 +171,7 @@ func (r *Reports) check(d *api.Document) {
 		return
 	}
 	r.fingerprint = fingerprint
-	retry.Wake(r.wake)
+	chans.Wake(r.wake)
 }
 
 // fingerprintOf returns a string that changes whenever a report is due. It covers the codes of the active warnings,

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // Supervisor runs an agent's parts and stops them in reverse order.
@@ -115,7 +115,7 @@ func (s *Supervisor) stopMatching(limit time.Duration, matches func(ID) bool) er
 }
 
 func (p *runningPart) stop(limit time.Duration) error {
-	if retry.IsReady(p.done) {
+	if chans.IsReady(p.done) {
 		return nil // already exited; its error went to failed
 	}
 	p.cancel()

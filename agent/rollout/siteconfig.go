@@ -24,9 +24,9 @@ import (
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/host/process"
 	"cistern/bridge/auth/operator"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
-	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
 	"cistern/segstore/table"
@@ -205,7 +205,7 @@ func (s *SiteConfig) Run(ctx context.Context) error {
 	defer cancel()
 	watching.Go(func() {
 		for range s.table.Changes(ctx) {
-			retry.Wake(changed)
+			chans.Wake(changed)
 		}
 	})
 	for {

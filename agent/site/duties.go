@@ -12,6 +12,7 @@ import (
 	"cistern/agent/admin/audit"
 	"cistern/agent/api"
 	"cistern/gossip"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/replica"
@@ -50,7 +51,7 @@ func (s *ReplicatedSite) run(ctx context.Context) error {
 			s.apply(before, image)
 			before = image
 			if s.mustAnnounce(image) {
-				retry.Wake(register)
+				chans.Wake(register)
 			}
 		}
 		_ = s.Gossip.UpdateMeta(s.gossipUpdate()) // if it does not fit, the next round tries again
@@ -208,7 +209,7 @@ func (s *ReplicatedSite) markRemoved() {
 // registrar calls announce for each signal on wake, until ctx is canceled.
 func (s *ReplicatedSite) registrar(ctx context.Context, wake <-chan struct{}) {
 	lastError := ""
-	for retry.Await(ctx, wake) == nil {
+	for chans.Await(ctx, wake) == nil {
 		err := s.announce(ctx)
 		if errors.Is(err, metadata.ErrStaleIncarnation) {
 			s.skipIncarnations()

@@ -10,7 +10,7 @@ import (
 	"cistern/agent/config/configdata"
 	"cistern/agent/health/warn"
 	"cistern/agent/part"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 )
 
@@ -157,7 +157,7 @@ func (s *Site) CreateTable(ctx context.Context, c metadata.StreamConfig) error {
 		return err
 	}
 	for !exists() {
-		if err := retry.Await(ctx, changed); err != nil {
+		if err := chans.Await(ctx, changed); err != nil {
 			return err
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/bridge/drain"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -138,7 +139,7 @@ func (c *Cursors) stop(p metadata.PartitionID, d *activeDrain) {
 	c.stopping.Go(func() {
 		<-ended
 		c.forget(p)
-		retry.Wake(c.stopped)
+		chans.Wake(c.stopped)
 	})
 }
 

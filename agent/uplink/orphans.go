@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
@@ -205,7 +206,7 @@ func (o *Orphans) AwaitAdoption(ctx context.Context) {
 		return isOrphan && o.cfg.Replicas.Image().Streams[c.Name] == nil && slices.ContainsFunc(o.logs(c), hasBacklog)
 	}
 	for !o.cfg.Site.IsStandalone() && ctx.Err() == nil && slices.ContainsFunc(o.cfg.Store.Streams(), unknown) {
-		_ = retry.Await(ctx, applied)
+		_ = chans.Await(ctx, applied)
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/bridge/drain"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 )
@@ -61,7 +61,7 @@ func (dq *dlq) startRetry(p metadata.PartitionID) (records int64, err error) {
 }
 
 // wake makes retryDeadLettered call advanceRetries immediately.
-func (dq *dlq) wake() { retry.Wake(dq.wakeUp) }
+func (dq *dlq) wake() { chans.Wake(dq.wakeUp) }
 
 // retryInterval is how often retries are advanced without a wakeup, for example after their partition was
 // resumed.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 	"cistern/segstore/table"
 )
@@ -201,7 +202,7 @@ func (cs *claims) put(key string, n *notice) {
 	default:
 		cs.unwritten[key] = &noticeWrite{}
 	}
-	retry.Wake(cs.work)
+	chans.Wake(cs.work)
 }
 
 // putNotice locks mu and calls put. It is used for notices other than claims.
@@ -244,7 +245,7 @@ func (d *Downlink) writeNotices(ctx context.Context) {
 			return
 		case len(due) == 0:
 			d.stalls.clear(stalledNotices)
-			_ = retry.Await(ctx, d.claims.work) // if ctx is canceled, the loop checks once more
+			_ = chans.Await(ctx, d.claims.work) // if ctx is canceled, the loop checks once more
 		case d.putNotices(writing, due) == nil:
 			backoff.Reset()
 		default:
@@ -315,7 +316,7 @@ func (d *Downlink) reportAwaited(ctx context.Context, s Subscribers) {
 			}
 		}
 		if len(watched) == 0 {
-			_ = retry.Await(ctx, moved) // fails only if ctx is canceled
+			_ = chans.Await(ctx, moved) // fails only if ctx is canceled
 			continue
 		}
 		if retry.Sleep(ctx, awaitedAfter) != nil {

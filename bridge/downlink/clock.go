@@ -9,6 +9,7 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 )
 
@@ -144,7 +145,7 @@ func (d *Downlink) readTimeResponse(q *timeQuery) {
 	uncertainty := r.Uncertainty + elapsed
 	if elapsed <= maxRoundTrip && d.clock.isImprovedBy(r.Source, uncertainty) {
 		d.clock.learn(r.Source, time.UnixMilli(r.Time).Add(elapsed), uncertainty)
-		retry.Wake(d.ledgerWork)
+		chans.Wake(d.ledgerWork)
 	}
 	if elapsed <= goodRoundTrip || (elapsed <= maxRoundTrip && q.attempts >= maxQueries) {
 		q.attempts = 0

@@ -10,6 +10,7 @@ import (
 
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
+	"cistern/gossip/base/loglimit"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -87,7 +88,7 @@ type Downlink struct {
 	clock       clock
 	stalls      stalls
 	ledgerWork  chan struct{} // signaled when the ledger has work to do
-	limiter     *retry.LogLimiter
+	limiter     *loglimit.Logger
 	timeWaited  time.Duration         // see Inbox.AwaitTime
 	diskChecked atomic.Pointer[int64] // end of the commands stream when the source first found its position; nil until then
 
@@ -102,7 +103,7 @@ type Downlink struct {
 // New returns a Downlink and pins the pending commands in the store. The caller must run both [Downlink.Run]
 // and [Downlink.Read].
 func New(c Config) *Downlink {
-	d := &Downlink{c: c, started: time.Now(), claims: newClaims(), ledgerWork: make(chan struct{}, 1), limiter: retry.NewLogLimiter(c.Logger)}
+	d := &Downlink{c: c, started: time.Now(), claims: newClaims(), ledgerWork: make(chan struct{}, 1), limiter: loglimit.New(c.Logger)}
 	d.index.topics = map[int64]string{}
 	d.index.byTopic = map[string][]*entry{}
 	d.clock.work = make(chan struct{}, 1)

@@ -8,13 +8,13 @@ import (
 	"sync"
 
 	"cistern/bridge/record"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // index organizes the table's entries by topic, so that a gate can find the commands before and after a local
 // message. It lags slightly behind the table.
 type index struct {
-	moved retry.Watchers // woken when there is a new checkpoint
+	moved chans.Watchers // woken when there is a new checkpoint
 
 	mu       sync.RWMutex
 	next     int64 // checkpoint.Next; the index has all entries below it
@@ -36,13 +36,13 @@ func (d *Downlink) followTable(ctx context.Context) {
 		}
 		if offset, ok := parseOffset(key, noticePrefix); ok {
 			d.claims.resume(offset)
-			retry.Wake(d.ledgerWork)
+			chans.Wake(d.ledgerWork)
 		}
 		switch {
 		case key == checkpointKey:
 			d.followCheckpoint()
 		case strings.HasPrefix(key, timePrefix):
-			retry.Wake(d.clock.work)
+			chans.Wake(d.clock.work)
 		}
 	}
 }

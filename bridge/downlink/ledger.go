@@ -19,6 +19,7 @@ import (
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/record"
 	"cistern/bridge/status"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -78,7 +79,7 @@ func (d *Downlink) runLedger(ctx context.Context, s Subscribers) {
 		epoch, leads := d.c.Table.Lead()
 		if !leads || !d.c.Table.Exists() {
 			d.stalls.clear(stalledLedger)
-			_ = retry.Await(ctx, changed) // fails only if ctx is canceled
+			_ = chans.Await(ctx, changed) // fails only if ctx is canceled
 			continue
 		}
 		l := &ledger{d: d, subscribers: s, epoch: epoch, leadChanged: changed, topics: map[string]*topicLoad{}, results: make(chan func(), backgroundTasks)}

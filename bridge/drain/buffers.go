@@ -4,7 +4,7 @@ import (
 	"slices"
 	"sync"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 )
 
@@ -83,7 +83,7 @@ func (b *budget) grantUpTo(queue *[]*ticket, limit int) {
 }
 
 // isGranted reports whether the owner may use the bytes.
-func (t *ticket) isGranted() bool { return retry.IsReady(t.granted) }
+func (t *ticket) isGranted() bool { return chans.IsReady(t.granted) }
 
 // shrink reduces a granted ticket to n bytes.
 func (t *ticket) shrink(n int) {

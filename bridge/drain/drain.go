@@ -12,6 +12,7 @@ import (
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/status"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
@@ -296,7 +297,7 @@ func (d *Drainer) watchUplink(ctx context.Context) {
 	for {
 		d.countUps(d.cfg.Sink.Uplink().Ups)
 		d.notifyAttempts()
-		if retry.Await(ctx, tick.C) != nil {
+		if chans.Await(ctx, tick.C) != nil {
 			return
 		}
 	}

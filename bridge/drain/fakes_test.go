@@ -15,7 +15,7 @@ import (
 	"cistern/bridge/drain/lease"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/status"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -94,7 +94,7 @@ func (l *fakeLog) add(t *testing.T, sizes ...int) {
 // notify signals all watchers. The caller holds l.mu.
 func (l *fakeLog) notify() {
 	for _, w := range l.watch {
-		retry.Wake(w)
+		chans.Wake(w)
 	}
 }
 
@@ -274,7 +274,7 @@ func (s *fakeSink) Open(ctx context.Context, _ metadata.PartitionID, c *Cursor, 
 	isBack := s.isBack
 	s.mu.Unlock()
 	if isBack != nil {
-		if err := retry.Await(ctx, isBack); err != nil {
+		if err := chans.Await(ctx, isBack); err != nil {
 			return nil, err
 		}
 	}

@@ -14,7 +14,7 @@ import (
 	"cistern/bridge/record"
 	"cistern/bridge/status"
 	"cistern/gossip/base/fault"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/sched"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -207,7 +207,7 @@ func (a *attempt) buildMask(filters Filters, end int64) (mask, error) {
 	m := mask{From: a.next, To: a.next, Filters: filters.fingerprint()}
 	bits := make([]byte, maskRecords/8)
 	var reader batch.RawReader
-	var y retry.Yielder
+	var y sched.Yielder
 	var buf []byte
 	run := a.chunk.rest
 	for scanned := 0; m.To < end && scanned < maxMaskScanBytes; {

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 )
 
@@ -84,7 +84,7 @@ func (a *attempt) linger(bytes int) {
 // EndLinger sends the records that are lingering, and all later ones at once. It must be called at most once.
 func (d *Drainer) EndLinger() { close(d.lingerEnded) }
 
-func (a *attempt) isFlushing() bool { return a.flushTo > 0 || retry.IsReady(a.d.lingerEnded) }
+func (a *attempt) isFlushing() bool { return a.flushTo > 0 || chans.IsReady(a.d.lingerEnded) }
 
 // startFlush ends the lingering at a shutdown. A backlog is left for the next start.
 func (a *attempt) startFlush() {

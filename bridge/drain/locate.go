@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 )
 
@@ -478,7 +478,7 @@ func (f *flow) resend(lost []flowState, from int64) error {
 		return err
 	}
 	f.retainFrom(math.MaxInt64)
-	retry.Wake(f.rangeAdded)
+	chans.Wake(f.rangeAdded)
 	return nil
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"cistern/bridge/drain/lease"
 	"cistern/bridge/drain/rebatch"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 	"cistern/segstore/batch"
 )
@@ -546,7 +547,7 @@ func (l *lookup) recordAt(ctx context.Context, offset int64) (r storedRecord, ok
 	moved, cancel := l.log.Watch()
 	defer cancel()
 	for l.log.HighWatermark() <= offset {
-		if retry.Await(ctx, moved) != nil {
+		if chans.Await(ctx, moved) != nil {
 			return r, false
 		}
 	}

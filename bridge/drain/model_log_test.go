@@ -7,7 +7,7 @@ import (
 	"sync"
 	"testing"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -91,7 +91,7 @@ func (s *siteLog) notify() {
 	}
 	s.mu.Unlock()
 	for _, w := range all {
-		retry.Wake(w)
+		chans.Wake(w)
 		advance(settleTime)
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"cistern/bridge/drain/lease"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/status"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/invariant"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -690,7 +691,7 @@ func (s *simulation) drainRemaining() error {
 		defer close(resumeDone)
 		resumed <- n.drainer.Pause(context.Background(), testPartition, false)
 	}()
-	for !retry.IsReady(resumeDone) {
+	for !chans.IsReady(resumeDone) {
 		s.deliver()
 	}
 	if err := <-resumed; err != nil {

@@ -9,7 +9,7 @@ import (
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/status"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/segstore/batch"
 )
 
@@ -276,7 +276,7 @@ func (r *limiterRequest) granted() <-chan struct{} {
 	return r.reservation.Granted()
 }
 
-func (r *limiterRequest) isGranted() bool { return retry.IsReady(r.reservation.Granted()) }
+func (r *limiterRequest) isGranted() bool { return chans.IsReady(r.reservation.Granted()) }
 
 // take hands over the reservation to the batch that is being sent. The next batch needs a new one.
 func (r *limiterRequest) take() *pace.Reservation {

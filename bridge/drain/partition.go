@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 
 	"cistern/bridge/status"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 )
 
@@ -239,7 +239,7 @@ func (p *partition) withFlowsStopped(ctx context.Context, change func() error) e
 	}()
 	if t != nil {
 		t.stop()
-		if err := retry.Await(ctx, t.ended); err != nil {
+		if err := chans.Await(ctx, t.ended); err != nil {
 			return err
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"cistern/bridge/status"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/sched"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -103,7 +103,7 @@ const (
 func (a *attempt) readRun(hw int64) ([]byte, error) {
 	o := a.bounds()
 	run, err := a.readInto(a.d.pool.getAtLeast(a.lastReadSize), a.next, ChunkBytes-readHeadroom)
-	var y retry.Yielder
+	var y sched.Yielder
 	for added := run; err == nil && len(added) > 0; {
 		y.Yield()
 		next := batch.EndOffset(added)

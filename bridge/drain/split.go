@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/segstore/batch"
 )
 
@@ -112,6 +112,6 @@ func (f *flow) split() error {
 	f.begin(next)
 	f.backoff.Reset()
 	f.logger.Info("draining new records concurrently with a backlog", "first", first, "next", at)
-	retry.Wake(f.rangeAdded)
+	chans.Wake(f.rangeAdded)
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/status"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -222,7 +223,7 @@ func (p *partition) run(ctx context.Context) {
 		p.mu.Unlock()
 		switch {
 		case t == nil:
-			_ = retry.Await(ctx, hold)
+			_ = chans.Await(ctx, hold)
 			continue
 		case paused:
 			<-flowCtx.Done()
@@ -287,7 +288,7 @@ func (p *partition) backfill(ctx context.Context, wait bool) {
 		case !wait:
 			return
 		default:
-			_ = retry.Await(ctx, p.rangeAdded)
+			_ = chans.Await(ctx, p.rangeAdded)
 		}
 	}
 }
@@ -462,7 +463,7 @@ func (f *flow) awaitRecord(ctx context.Context, offset int64) bool {
 	defer cancel()
 	for f.log.HighWatermark() <= offset && ctx.Err() == nil {
 		f.setState(status.DrainIdle, "")
-		_ = retry.Await(ctx, moved)
+		_ = chans.Await(ctx, moved)
 	}
 	return ctx.Err() == nil
 }
@@ -744,7 +745,7 @@ func (a *attempt) run(ctx context.Context) error {
 func (a *attempt) awaitPosition(ctx context.Context, moved <-chan struct{}) error {
 	for a.next > a.log.HighWatermark() {
 		a.setState(status.DrainIdle, "")
-		if err := retry.Await(ctx, moved); err != nil {
+		if err := chans.Await(ctx, moved); err != nil {
 			return err
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"cistern/bridge/status"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 )
 
@@ -104,13 +105,13 @@ func (s *UplinkState[T]) enter(state string) {
 }
 
 // RetryNow asks Sink.Run to check the upstream immediately. Multiple calls may be coalesced.
-func (s *UplinkState[T]) RetryNow() { retry.Wake(s.wake) }
+func (s *UplinkState[T]) RetryNow() { chans.Wake(s.wake) }
 
 // Sleep blocks for d, or until RetryNow is called or ctx is canceled. Only Sink.Run may call it.
 func (s *UplinkState[T]) Sleep(ctx context.Context, d time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
-	_ = retry.Await(ctx, s.wake)
+	_ = chans.Await(ctx, s.wake)
 }
 
 // Current returns the held value without waiting. up is false if there is none.
@@ -145,7 +146,7 @@ func (s *UplinkState[T]) await(ctx context.Context, before uint64) (T, error) {
 		if ready {
 			return conn, nil
 		}
-		if err := retry.Await(ctx, changed); err != nil {
+		if err := chans.Await(ctx, changed); err != nil {
 			var none T
 			return none, err
 		}

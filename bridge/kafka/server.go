@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"cistern/gossip/base/loglimit"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
 )
@@ -86,12 +87,12 @@ func Factory[R kmsg.Request](newRequest func() R) func() kmsg.Request {
 type Server struct {
 	cfg     ServerConfig
 	routes  map[kmsg.Key]Route
-	limiter *retry.LogLimiter // for warnings that clients can trigger
+	limiter *loglimit.Logger // for warnings that clients can trigger
 }
 
 // NewServer returns a server with no routes.
 func NewServer(cfg ServerConfig) *Server {
-	return &Server{cfg: cfg, routes: map[kmsg.Key]Route{}, limiter: retry.NewLogLimiter(cfg.Logger)}
+	return &Server{cfg: cfg, routes: map[kmsg.Key]Route{}, limiter: loglimit.New(cfg.Logger)}
 }
 
 // Handle registers a route. It must not be called after Serve. It panics if requestLayouts does not cover the

@@ -7,6 +7,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/problem"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 )
 
@@ -15,7 +16,7 @@ import (
 func (s *Server) watchCredentials(ctx context.Context) {
 	tick := retry.NewTicker(auth.RecheckInterval)
 	defer tick.Stop()
-	for checked := uint64(0); retry.Await(ctx, tick.C) == nil; {
+	for checked := uint64(0); chans.Await(ctx, tick.C) == nil; {
 		revision := s.revision()
 		if revision == checked {
 			continue

@@ -12,8 +12,8 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/problem"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/quota"
-	"cistern/gossip/base/retry"
 )
 
 // Client IDs are scoped by user. Connections, sessions and wills are looked up by session key, and two users
@@ -277,7 +277,7 @@ const registerInterval = problemExpiry / 2
 func (s *Server) renewIDs(ctx context.Context) {
 	tick := time.NewTicker(registerInterval)
 	defer tick.Stop()
-	for retry.Await(ctx, tick.C) == nil {
+	for chans.Await(ctx, tick.C) == nil {
 		for _, c := range s.connectedClients() {
 			if !c.ended.Load() {
 				c.registerID()
@@ -305,7 +305,7 @@ func (s *Server) Forget(ctx context.Context, client string) error {
 		c.end(packet.AdministrativeAction, "the operator ran `cistern devices forget`")
 	}
 	for _, c := range conns {
-		if err := retry.Await(ctx, c.idReleased()); err != nil {
+		if err := chans.Await(ctx, c.idReleased()); err != nil {
 			return err
 		}
 	}

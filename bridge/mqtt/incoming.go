@@ -7,6 +7,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -159,7 +160,7 @@ func (s *Server) awaitCommitted(ctx context.Context, p metadata.PartitionID) {
 	moved, unwatch := log.Watch()
 	defer unwatch()
 	for end := withEnd.EndOffset(); log.HighWatermark() < min(end, withEnd.EndOffset()); {
-		if retry.Await(ctx, moved) != nil {
+		if chans.Await(ctx, moved) != nil {
 			return
 		}
 	}

@@ -14,9 +14,9 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 
 	"cistern/bridge/problem"
+	"cistern/gossip/base/loglimit"
 	"cistern/gossip/base/metric"
 	"cistern/gossip/base/quota"
-	"cistern/gossip/base/retry"
 )
 
 const (
@@ -37,7 +37,7 @@ const (
 // server, report theirs here too. It is safe for concurrent use.
 type Problems struct {
 	quotaExceeded *metrics.Counter
-	limiter       *retry.LogLimiter
+	limiter       *loglimit.Logger
 
 	mu  sync.Mutex
 	all map[problemKey]*problem.Problem
@@ -47,7 +47,7 @@ type Problems struct {
 func NewProblems(set *metrics.Set, log *slog.Logger) *Problems {
 	return &Problems{
 		quotaExceeded: metric.Counter(set, "cistern_quota_exceeded_total", "Number of times that a shared limit was reached and the user or address using the most was throttled or evicted."),
-		limiter:       retry.NewLogLimiter(log),
+		limiter:       loglimit.New(log),
 		all:           map[problemKey]*problem.Problem{},
 	}
 }

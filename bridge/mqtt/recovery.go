@@ -9,7 +9,9 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/record"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/incident"
+	"cistern/gossip/base/loglimit"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -35,7 +37,7 @@ type committedLogs interface {
 type recovery struct {
 	logs     committedLogs
 	sessions session.Store
-	limiter  *retry.LogLimiter
+	limiter  *loglimit.Logger
 
 	mu        sync.Mutex                  // acquired before conn.mu
 	unsettled map[string][]*unsettledConn // by session key
@@ -49,7 +51,7 @@ type unsettledConn struct {
 	settled    chan struct{} // closed when all records have a result, or the server shuts down
 }
 
-func newRecovery(logs committedLogs, sessions session.Store, limiter *retry.LogLimiter) *recovery {
+func newRecovery(logs committedLogs, sessions session.Store, limiter *loglimit.Logger) *recovery {
 	return &recovery{
 		logs:      logs,
 		sessions:  sessions,
@@ -96,7 +98,7 @@ func (r *recovery) awaitSettled(ctx context.Context, sessionKey string) {
 	open := slices.Clone(r.unsettled[sessionKey])
 	r.mu.Unlock()
 	for _, u := range open {
-		_ = retry.Await(ctx, u.settled)
+		_ = chans.Await(ctx, u.settled)
 	}
 }
 

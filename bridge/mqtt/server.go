@@ -17,8 +17,8 @@ import (
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/netutil/admission"
 	"cistern/gossip/base/human"
+	"cistern/gossip/base/loglimit"
 	"cistern/gossip/base/quota"
-	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
 
@@ -30,7 +30,7 @@ type Server struct {
 	startTime     time.Time
 	count         *counters
 	log           *slog.Logger
-	limiter       *retry.LogLimiter
+	limiter       *loglimit.Logger
 	problems      *Problems
 	roster        *roster.Roster
 	counting      chan struct{} // holds a value while a queue is being counted; see countQueue
@@ -80,7 +80,7 @@ func New(config Config) *Server {
 		startTime: time.Now(),
 		count:     newCounters(config.Metrics),
 		log:       log,
-		limiter:   retry.NewLogLimiter(log),
+		limiter:   loglimit.New(log),
 		problems:  cmp.Or(config.Problems, NewProblems(config.Metrics, log)),
 		roster:    cmp.Or(config.Roster, roster.New("")),
 		counting:  make(chan struct{}, 1),

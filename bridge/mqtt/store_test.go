@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/fanout"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
@@ -192,7 +192,7 @@ func (l *memoryLog) append(r batch.Record) int64 {
 // notify wakes the watchers. The mutex must be held.
 func (l *memoryLog) notify() {
 	for w := range l.watchers {
-		retry.Wake(w)
+		chans.Wake(w)
 	}
 }
 

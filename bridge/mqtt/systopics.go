@@ -15,6 +15,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/record"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 )
 
@@ -158,7 +159,7 @@ func (l *load) update() {
 func (t *sysTopics) run(ctx context.Context) {
 	tick := time.NewTicker(sysInterval)
 	defer tick.Stop()
-	for retry.Await(ctx, tick.C) == nil {
+	for chans.Await(ctx, tick.C) == nil {
 		t.mu.Lock()
 		for _, l := range t.loads {
 			l.update()

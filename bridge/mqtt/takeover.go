@@ -11,7 +11,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/netutil/progress"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/sys"
 )
 
@@ -37,7 +37,7 @@ func (s *Server) claimID(ctx context.Context, c *conn, key string) error {
 			return &session.OwnerError{Owner: use.Owner}
 		}
 		c.takeOver(ctx, old)
-		if err := retry.Await(ctx, old.idReleased()); err != nil {
+		if err := chans.Await(ctx, old.idReleased()); err != nil {
 			return fmt.Errorf("mqtt: client %q: its other connection did not close in time: %w", c.client, err)
 		}
 		if old.successor.Load() != c { // the client has reconnected again: c is stale, and could end the newest connection's session

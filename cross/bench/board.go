@@ -12,7 +12,7 @@ import (
 
 	"cistern/cross/internal/rig"
 	"cistern/cross/internal/smallboard"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 const (
@@ -112,7 +112,7 @@ func (c *cell) drainUnderLoad(ctx context.Context) (t transfer, during []*messag
 	published := make(chan error)
 	go func() {
 		var err error
-		for err == nil && !retry.IsReady(drained) {
+		for err == nil && !chans.IsReady(drained) {
 			err = c.replay.publishAt(ctx, boardRate, c.replay.next(boardRate))
 		}
 		published <- err

@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -137,6 +137,6 @@ func (l *repeatingLog) append(now time.Time) error {
 	l.mu.Lock()
 	l.fresh = append(l.fresh, b)
 	l.mu.Unlock()
-	retry.Wake(l.changed)
+	chans.Wake(l.changed)
 	return nil
 }

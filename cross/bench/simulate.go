@@ -27,7 +27,7 @@ import (
 	"cistern/bridge/status"
 	"cistern/cross/internal/dataset"
 	"cistern/cross/internal/rig"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/ingest"
@@ -276,7 +276,7 @@ func (w *writePath) Complete(i uint64, _ int64, err error) bool {
 }
 
 // Flush implements ingest.Completion.
-func (w *writePath) Flush() { retry.Wake(w.committed) }
+func (w *writePath) Flush() { chans.Wake(w.committed) }
 
 // awaitAcked waits until n readings have been acknowledged. It fails if there is no progress for hangTimeout.
 func (w *writePath) awaitAcked(n int64) error {

@@ -15,8 +15,8 @@ func TestAgentSyncsNewDirs(t *testing.T) {
 	forbid(t, `\bos\.Mkdir(All)?\(`, "gossip/base/atomicfile", "creates a directory with the os package; use atomicfile.MkdirAll")
 }
 
-func TestAgentUsesRetryWake(t *testing.T) {
-	forbid(t, `select \{\s*case .* <- struct\{\}\{\}:.*\s*default:.*\n\s*\}`, "gossip/base/retry", "has a hand-written non-blocking send; use retry.Wake")
+func TestAgentUsesChansWake(t *testing.T) {
+	forbid(t, `select \{\s*case .* <- struct\{\}\{\}:.*\s*default:.*\n\s*\}`, "gossip/base/chans", "has a hand-written non-blocking send; use chans.Wake")
 }
 
 // forbid reports problem for every source file of the agent that matches pattern, except for files in the

@@ -8,7 +8,7 @@ import (
 
 	"periph.io/x/conn/v3/gpio"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // Pattern is a blink pattern of the status LED, which indicates the gateway's state.
@@ -62,7 +62,7 @@ func (b *Board) Show(p Pattern) {
 		return
 	}
 	b.pattern = p
-	retry.Wake(b.changed)
+	chans.Wake(b.changed)
 }
 
 // Shown returns the current pattern.

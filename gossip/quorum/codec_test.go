@@ -12,13 +12,13 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 )
 
 func testMachine() *stateMachine {
-	return newStateMachine(nil, &retry.Watchers{}, slog.New(slog.DiscardHandler))
+	return newStateMachine(nil, &chans.Watchers{}, slog.New(slog.DiscardHandler))
 }
 
 func testImage() *metadata.Image {

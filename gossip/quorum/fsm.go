@@ -9,8 +9,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/incident"
-	"cistern/gossip/base/retry"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 )
@@ -21,13 +21,13 @@ type stateMachine struct {
 	image   atomic.Pointer[metadata.Image]
 	behind  atomic.Pointer[string] // why this gateway cannot apply any more changes, or nil if it can
 	site    atomic.Pointer[string] // the site ID, which is persisted so that it is known before the log is applied
-	watch   *retry.Watchers
+	watch   *chans.Watchers
 	log     *slog.Logger
 	applied func(*raft.Log) // called after each change; may be nil
 	store   *store          // where the site ID is persisted; may be nil
 }
 
-func newStateMachine(s *store, w *retry.Watchers, log *slog.Logger) *stateMachine {
+func newStateMachine(s *store, w *chans.Watchers, log *slog.Logger) *stateMachine {
 	m := &stateMachine{store: s, watch: w, log: log}
 	m.image.Store(metadata.NewImage())
 	return m

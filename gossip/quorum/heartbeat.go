@@ -6,6 +6,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 )
 
@@ -104,7 +105,7 @@ func (h *heartbeats) recordLeader(r *raft.AppendEntriesRequest) {
 	}
 	h.leader = contact{time.Now(), r.Term}
 	h.last = raft.AppendEntriesRequest{RPCHeader: r.RPCHeader, Term: r.Term}
-	retry.Wake(h.leaderSeen)
+	chans.Wake(h.leaderSeen)
 }
 
 // recordClose records that a gateway closed a connection. If that gateway is the raft leader, its process has

@@ -5,7 +5,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 )
 
@@ -44,7 +44,7 @@ func (q *Quorum) Hint() *metadata.Image {
 // Close closes the file of a Quorum that was never run. Otherwise it does nothing, because Run closes the
 // file. Errors come from the file system.
 func (q *Quorum) Close() error {
-	if retry.IsReady(q.stopping) || retry.IsReady(q.started) {
+	if chans.IsReady(q.stopping) || chans.IsReady(q.started) {
 		return nil
 	}
 	return q.store.close()

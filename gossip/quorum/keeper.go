@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"cistern/gossip"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
@@ -64,7 +65,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 	k.uplinks = uplinks{}
 	k.Policy = cmp.Or(k.Policy, controller.DefaultPolicy())
 	k.Logger = cmp.Or(k.Logger, k.Quorum.c.Logger)
-	if retry.Await(ctx, k.Quorum.started) != nil {
+	if chans.Await(ctx, k.Quorum.started) != nil {
 		return nil
 	}
 	// reconcileServers runs in its own goroutine because it waits for gateways that may not respond, and that must

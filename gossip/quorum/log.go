@@ -4,7 +4,7 @@ import (
 	"io"
 	"log/slog"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/loglimit"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -12,12 +12,12 @@ import (
 // raftLog forwards the raft library's log messages to a slog.Logger.
 type raftLog struct {
 	to      *slog.Logger
-	limiter *retry.LogLimiter // keyed by message, so that a peer that is down for a week does not fill the disk with failed heartbeats
+	limiter *loglimit.Logger // keyed by message, so that a peer that is down for a week does not fill the disk with failed heartbeats
 }
 
 func newRaftLog(to *slog.Logger) hclog.Logger {
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off})
-	l.RegisterSink(&raftLog{to: to, limiter: retry.NewLogLimiter(to)})
+	l.RegisterSink(&raftLog{to: to, limiter: loglimit.New(to)})
 	return l
 }
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // notifier sends the raft leader's commit index to the followers as soon as it advances. Raft only piggybacks
@@ -37,12 +37,12 @@ func (n *notifier) committed(l *raft.Log) {
 	n.mu.Lock()
 	n.last = entryID{l.Index, l.Term}
 	n.mu.Unlock()
-	retry.Wake(n.event)
+	chans.Wake(n.event)
 }
 
 // run starts notify for every follower after each commit, until ctx is canceled.
 func (n *notifier) run(ctx context.Context) {
-	for retry.Await(ctx, n.event) == nil {
+	for chans.Await(ctx, n.event) == nil {
 		if n.q.raft.State() != raft.Leader {
 			continue
 		}

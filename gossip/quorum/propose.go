@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 )
 
@@ -89,7 +89,7 @@ func (q *Quorum) awaitOtherLeader(ctx context.Context, leader string) {
 	changed, stop := q.Watch()
 	defer stop()
 	for {
-		if current, _ := q.Leader(); current != leader || retry.Await(ctx, changed) != nil {
+		if current, _ := q.Leader(); current != leader || chans.Await(ctx, changed) != nil {
 			return
 		}
 	}

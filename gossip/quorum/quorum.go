@@ -12,7 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 )
 
@@ -21,7 +21,7 @@ type Quorum struct {
 	c        Config
 	store    *store
 	fsm      *stateMachine
-	watch    retry.Watchers
+	watch    chans.Watchers
 	book     *addressBook
 	promise  promiseStore
 	restored restoreGuard
@@ -113,7 +113,7 @@ func (q *Quorum) Run(ctx context.Context) error {
 	q.tasks.spawn(func() { q.store.sampleWhileSlow(serving) })
 	close(q.started)
 
-	_ = retry.Await(ctx, q.restored.diverged)
+	_ = chans.Await(ctx, q.restored.diverged)
 	close(q.stopping)
 	start := time.Now()
 	q.transferLeadership()
@@ -212,7 +212,7 @@ func (q *Quorum) watchLeader(ctx context.Context) {
 	defer q.raft.DeregisterObserver(o)
 	for {
 		q.watch.Wake()
-		if retry.Await(ctx, events) != nil {
+		if chans.Await(ctx, events) != nil {
 			return
 		}
 	}
@@ -267,7 +267,7 @@ func (q *Quorum) waitForProposals(deadline time.Time) {
 
 // running returns the raft instance, or false if Run has not started it yet.
 func (q *Quorum) running() (*raft.Raft, bool) {
-	if !retry.IsReady(q.started) {
+	if !chans.IsReady(q.started) {
 		return nil, false
 	}
 	return q.raft, true

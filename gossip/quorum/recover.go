@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"cistern/gossip/base/boltfile"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 )
@@ -56,7 +56,7 @@ func Inspect(dir string) (Report, error) {
 
 // inspect replays the whole log, as raft.RecoverCluster does.
 func inspect(s *store) (Report, error) {
-	m := newStateMachine(nil, &retry.Watchers{}, slog.New(slog.DiscardHandler))
+	m := newStateMachine(nil, &chans.Watchers{}, slog.New(slog.DiscardHandler))
 	if err := m.load(snapshots{s}); err != nil {
 		return Report{}, err
 	}
@@ -184,7 +184,7 @@ func Recover(dir string, self Server, highWatermark func(metadata.PartitionID) i
 	if promotes {
 		before.NewSite = promotedID(before.Site)
 	}
-	m := &recoveryMachine{stateMachine: newStateMachine(nil, &retry.Watchers{}, slog.New(slog.DiscardHandler)), site: before.NewSite, name: self.Name, promotes: promotes, highWatermark: highWatermark}
+	m := &recoveryMachine{stateMachine: newStateMachine(nil, &chans.Watchers{}, slog.New(slog.DiscardHandler)), site: before.NewSite, name: self.Name, promotes: promotes, highWatermark: highWatermark}
 	c := raftConfig(&Config{Name: self.Name, Profile: Wired(), Logger: slog.New(slog.DiscardHandler)})
 	_, inmem := raft.NewInmemTransport(raft.ServerAddress(self.Address))
 	err = raft.RecoverCluster(c, m, s, s, snapshots{s}, inmem, toRaftConfiguration([]Server{self}))

@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 )
 
@@ -247,7 +248,7 @@ func (q *Quorum) hasPassed(term uint64) bool {
 	return ok && r.CurrentTerm() > term
 }
 
-func (q *Quorum) hasDiverged() bool { return retry.IsReady(q.restored.diverged) }
+func (q *Quorum) hasDiverged() bool { return chans.IsReady(q.restored.diverged) }
 
 // leadsTooEarly reports whether this gateway is the leader in a term in which it may have been the leader
 // before. This happens to a sole voter, which requests no votes, so mayCampaign is never consulted.

@@ -18,6 +18,7 @@ import (
 
 	"cistern/gossip"
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
@@ -48,7 +49,7 @@ type site struct {
 	mu      sync.Mutex
 	members map[string]gossip.Member
 	stale   map[string]map[string]gossip.Member // by gateway, the members that it sees differently
-	events  retry.Watchers
+	events  chans.Watchers
 }
 
 type node struct {

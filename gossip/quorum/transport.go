@@ -6,7 +6,7 @@ import (
 	"io"
 	"sync"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 
 	"github.com/hashicorp/raft"
 )
@@ -160,7 +160,7 @@ func (t *raftTransport) Consumer() <-chan raft.RPC { return t.in }
 
 // Close implements raft.WithClose.
 func (t *raftTransport) Close() error {
-	if retry.IsReady(t.done) {
+	if chans.IsReady(t.done) {
 		return nil
 	}
 	close(t.done)

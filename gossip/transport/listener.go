@@ -7,7 +7,7 @@ import (
 	"net"
 	"sync"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // errFull means that a protocol has reached MaxConnections or MaxPending.
@@ -48,7 +48,7 @@ func (p *Port) listener(protocol string, guests *tls.Config) net.Listener {
 // Accept waits for the next connection, which is a *tls.Conn that has completed its handshake. It returns
 // [net.ErrClosed] once the listener is closed.
 func (l *listener) Accept() (net.Conn, error) {
-	if retry.IsReady(l.done) { // checked first because the queue may still hold connections
+	if chans.IsReady(l.done) { // checked first because the queue may still hold connections
 		return nil, l.errClosed()
 	}
 	select {

@@ -35,6 +35,7 @@ import (
 	"time"
 
 	"cistern/gossip/base/fault"
+	"cistern/gossip/base/loglimit"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/transport/sitekey"
 )
@@ -58,7 +59,7 @@ type Port struct {
 	dialer  Dialer
 	ln      *net.TCPListener
 	pending pendingConns
-	limiter func() *retry.LogLimiter // created on first use, because Logger is set after Listen
+	limiter func() *loglimit.Logger // created on first use, because Logger is set after Listen
 	stats   stats
 	links   links
 
@@ -82,7 +83,7 @@ func Listen(addr string, key sitekey.Key, name string, older ...sitekey.Key) (*P
 	}
 	p := &Port{dialer: *dialer, ln: ln.(*net.TCPListener), links: links{dialing: map[string]time.Time{}, small: map[string]bool{}},
 		listeners: map[string]*listener{}, conns: map[*conn]struct{}{}}
-	p.limiter = sync.OnceValue(func() *retry.LogLimiter { return retry.NewLogLimiter(p.log()) })
+	p.limiter = sync.OnceValue(func() *loglimit.Logger { return loglimit.New(p.log()) })
 	return p, nil
 }
 

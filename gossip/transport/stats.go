@@ -16,7 +16,7 @@ type stats struct {
 
 func (p *Port) log() *slog.Logger { return cmp.Or(p.Logger, slog.Default()) }
 
-// logLimited logs a message through the port's retry.LogLimiter.
+// logLimited logs a message through the port's loglimit.Logger.
 func (p *Port) logLimited(level slog.Level, message string, args ...any) {
 	p.limiter().Log(message, level, message, args...)
 }

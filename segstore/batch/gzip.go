@@ -8,7 +8,7 @@ import (
 
 	"github.com/klauspost/compress/gzip"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/sched"
 	"cistern/gossip/metadata"
 )
 
@@ -61,7 +61,7 @@ func appendGzip(dst, src []byte, level int) (_ []byte, err error) {
 	defer gzipEncoders[level].Put(e)
 	e.out = dst
 	e.w.Reset(e)
-	var y retry.Yielder
+	var y sched.Yielder
 	for step := range slices.Chunk(src, gzipStepBytes) {
 		y.Yield()
 		if _, err = e.w.Write(step); err != nil {

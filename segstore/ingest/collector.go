@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -142,7 +142,7 @@ func (c *collector) append(ctx context.Context, from Sender, p *partition, r *ba
 	c.bytes += size
 	c.records++
 	if c.records == 1 || c.records == c.delay.Expected() || c.bytes >= c.acc.cfg.CommitBytes {
-		retry.Wake(c.wake)
+		chans.Wake(c.wake)
 	}
 	return nil
 }
@@ -229,7 +229,7 @@ func (c *collector) begin(p *partition, clock clockMark) error {
 	if p.late >= maxLate && p.config.Acks != metadata.AcksNone {
 		b.deferredUntil = time.Now().Add(maxDefer)
 		c.deferred = append(c.deferred, b)
-		retry.Wake(c.wake)
+		chans.Wake(c.wake)
 		return nil
 	}
 	c.enqueue(b, c.window(p))
@@ -242,7 +242,7 @@ func (c *collector) enqueue(b *pendingBatch, window time.Duration) {
 	deadline := time.Now().Add(window)
 	if len(c.queued) == 0 || deadline.Before(c.deadline) {
 		c.deadline = deadline
-		retry.Wake(c.wake)
+		chans.Wake(c.wake)
 	}
 	c.queued = append(c.queued, b)
 	c.bytes += b.bytes
@@ -289,5 +289,5 @@ func (c *collector) stop() {
 	defer c.mu.Unlock()
 	c.stopped = true
 	c.notifySpace()
-	retry.Wake(c.wake)
+	chans.Wake(c.wake)
 }

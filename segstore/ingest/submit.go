@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 )
 
@@ -77,7 +77,7 @@ func (s *journalState) report(e event) {
 		s.events = append(s.events, e)
 	}
 	s.eventsMu.Unlock()
-	retry.Wake(s.signal)
+	chans.Wake(s.signal)
 }
 
 // submit builds the batches of a group and submits them to the journal.
@@ -165,7 +165,7 @@ func (c *collector) trackGroup(g *group) {
 	}
 	if !c.acc.cfg.Journal.IsLocal() {
 		c.groups = append(c.groups, g)
-		retry.Wake(c.signal) // so that the completer can time out this group
+		chans.Wake(c.signal) // so that the completer can time out this group
 	}
 }
 
@@ -178,7 +178,7 @@ func (c *collector) endGroup(g *group) {
 		c.freeGroups = append(c.freeGroups, g)
 	}
 	if len(c.queued) > 0 || c.stopped { // otherwise the next record wakes the sealer
-		retry.Wake(c.wake)
+		chans.Wake(c.wake)
 	}
 }
 

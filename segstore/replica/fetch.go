@@ -6,7 +6,7 @@ import (
 	"errors"
 	"sync"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -62,14 +62,14 @@ func (w *changeWatcher) markDirty(id metadata.PartitionID) {
 		w.dirty = map[metadata.PartitionID]struct{}{}
 	}
 	w.dirty[id] = struct{}{}
-	retry.Wake(w.wake)
+	chans.Wake(w.wake)
 }
 
 // takeDirty returns the partitions that have changed since the last call.
 func (w *changeWatcher) takeDirty() map[metadata.PartitionID]struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	retry.IsReady(w.wake) // consume the wakeup for these partitions
+	chans.IsReady(w.wake) // consume the wakeup for these partitions
 	dirty := w.dirty
 	w.dirty = nil
 	return dirty

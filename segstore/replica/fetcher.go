@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -56,7 +57,7 @@ func newFetcher(m *Manager, leader metadata.NodeID) *fetcher {
 // interrupt wakes the fetcher and cancels any request in flight, because the set of partitions to fetch may
 // have changed.
 func (f *fetcher) interrupt() {
-	retry.Wake(f.wake)
+	chans.Wake(f.wake)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.cancel != nil {
@@ -218,14 +219,14 @@ func (f *fetcher) fetchOnce(ctx context.Context, r *FetchRequest) (changed bool,
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	f.setCancel(cancel)
-	if retry.IsReady(f.wake) { // metadata changed after the request was built
+	if chans.IsReady(f.wake) { // metadata changed after the request was built
 		return true, nil
 	}
 	response, err := f.m.cfg.Peers.Fetch(ctx, to, r)
 	f.setCancel(nil)
 	switch {
 	case err == nil:
-	case retry.IsReady(f.wake):
+	case chans.IsReady(f.wake):
 		return true, nil
 	default:
 		return false, err

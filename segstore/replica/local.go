@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -80,7 +80,7 @@ func newLocalReplica(m *Manager, id metadata.PartitionID, log *segstore.Log) (*l
 	}
 	log.BeforeFree(l.saveBeforeFree)
 	log.SetHighWatermark(l.p.HighWatermark())
-	retry.Wake(m.busy)
+	chans.Wake(m.busy)
 	l.mustRepair = repair.MayLackRecords(m.cfg.Store.State(), id)
 	return l, nil
 }
@@ -243,7 +243,7 @@ func (l *localReplica) hasTailToTruncate() bool {
 func (l *localReplica) unquiesce() {
 	if l.quiescent.Swap(false) {
 		l.p.refreshCaughtUp(l.m.now())
-		retry.Wake(l.m.busy)
+		chans.Wake(l.m.busy)
 	}
 }
 

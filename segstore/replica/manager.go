@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -84,7 +85,7 @@ type Manager struct {
 	locals      map[metadata.PartitionID]*localReplica
 	fetchers    map[metadata.NodeID]*fetcher
 	running     context.Context // the context passed to Run, or nil if not running
-	watchers    retry.Watchers
+	watchers    chans.Watchers
 	wg          sync.WaitGroup
 
 	orphanBudget orphanBudget
@@ -162,7 +163,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		}
 		m.currentReaders().Update()
 		if maySleep {
-			_ = retry.Await(ctx, m.busy)
+			_ = chans.Await(ctx, m.busy)
 		}
 	}
 	m.stop()

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
@@ -29,7 +29,7 @@ func (t *Table) WatchLead() (changed <-chan struct{}, end func()) {
 // fetched last. It returns the context's error if ctx is canceled first.
 func (t *Table) AwaitEnd(ctx context.Context) error {
 	if log := t.c.Store.Log(t.id); log != nil {
-		if err := retry.Await(ctx, log.Barrier()); err != nil {
+		if err := chans.Await(ctx, log.Barrier()); err != nil {
 			return err
 		}
 	}

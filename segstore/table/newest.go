@@ -5,7 +5,7 @@ import (
 	"context"
 	"sync"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -103,7 +103,7 @@ func (t *Table) AwaitInSync(ctx context.Context) {
 		if !hasLeader || self == metadata.NoNode || p.InISR(self) {
 			return
 		}
-		if retry.Await(ctx, changed) != nil {
+		if chans.Await(ctx, changed) != nil {
 			return
 		}
 	}
@@ -121,7 +121,7 @@ func (t *Table) AwaitCaughtUp(ctx context.Context) error {
 		if t.siteLacksStream() {
 			return nil
 		}
-		if err := retry.Await(ctx, changed); err != nil {
+		if err := chans.Await(ctx, changed); err != nil {
 			return err
 		}
 	}

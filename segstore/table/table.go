@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -249,7 +249,7 @@ func (t *Table) Create(ctx context.Context) error {
 	if err := t.c.CreateStream(ctx, Stream(t.c.Name)); err != nil {
 		return fmt.Errorf("table %s can't be created: %w", t.c.Name, err)
 	}
-	retry.Wake(t.created)
+	chans.Wake(t.created)
 	return nil
 }
 
@@ -349,7 +349,7 @@ func (t *Table) await(ctx context.Context, ok func(*values) bool) error {
 		if done {
 			return nil
 		}
-		if err := retry.Await(ctx, changed); err != nil {
+		if err := chans.Await(ctx, changed); err != nil {
 			return err
 		}
 	}

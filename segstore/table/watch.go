@@ -4,7 +4,7 @@ import (
 	"context"
 	"iter"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // watcher collects the changed keys for one call to Changes. Because it is a set, a slow caller delays
@@ -18,7 +18,7 @@ type watcher struct {
 func (t *Table) notify(key string) {
 	for w := range t.watchers {
 		w.keys[key] = struct{}{}
-		retry.Wake(w.wake)
+		chans.Wake(w.wake)
 	}
 }
 
@@ -48,7 +48,7 @@ func (t *Table) Changes(ctx context.Context) iter.Seq[string] {
 					return
 				}
 			}
-			if retry.Await(ctx, w.wake) != nil {
+			if chans.Await(ctx, w.wake) != nil {
 				return
 			}
 		}

@@ -32,6 +32,7 @@ import (
 	"time"
 
 	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/retry"
@@ -183,7 +184,7 @@ func (l *Log) push(q queued) {
 		l.waitingSince = time.Now()
 	}
 	l.queue = append(l.queue, q)
-	retry.Wake(l.wake)
+	chans.Wake(l.wake)
 }
 
 // spoolSuffix is appended to the IDs of records written by Spool. A running gateway scans only for these,
@@ -418,7 +419,7 @@ func (l *Log) Flush(ctx context.Context) {
 		if empty {
 			return
 		}
-		_ = retry.Await(ctx, moved)
+		_ = chans.Await(ctx, moved)
 	}
 }
 

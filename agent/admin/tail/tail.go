@@ -14,8 +14,8 @@ import (
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/fault"
-	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -319,7 +319,7 @@ func (s *Source) Stored(ctx context.Context, stream string) (all []*Range, err e
 	}
 	for _, done := range refreshes {
 		if done != nil {
-			_ = retry.Await(ctx, done) // the first read reports a canceled ctx
+			_ = chans.Await(ctx, done) // the first read reports a canceled ctx
 		}
 	}
 	for id, log := range logs {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"cistern/bridge/kafka"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 )
 
@@ -48,7 +49,7 @@ func (s *brokerSender) send(p *producerBatch) {
 		p.done(-1, err)
 		return
 	}
-	retry.Wake(s.wake)
+	chans.Wake(s.wake)
 }
 
 // errHalted is the result of batches that follow a failed one.
@@ -222,7 +223,7 @@ func (s *brokerSender) produce(batches []*producerBatch) error {
 			return
 		}
 		s.window.completed(request)
-		retry.Wake(s.wake) // the window has space again
+		chans.Wake(s.wake) // the window has space again
 		for i, p := range batches {
 			p.finish(results[i])
 		}

@@ -9,7 +9,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // dial is a connection attempt that is shared by all senders to a broker. broker and err are set before done
@@ -50,7 +50,7 @@ func (s *Sink) startDial(key connKey) *dial {
 
 // await returns the broker sender once the connection is open.
 func (d *dial) await(ctx context.Context) (*brokerSender, error) {
-	if err := retry.Await(ctx, d.done); err != nil {
+	if err := chans.Await(ctx, d.done); err != nil {
 		return nil, err
 	}
 	if b := d.broker; b != nil && !b.sink.client.IsCurrent(b.conn) {
@@ -140,7 +140,7 @@ func (s *Sink) closeConns() {
 	dials := slices.Collect(maps.Values(s.dials))
 	s.mu.Unlock()
 	for _, d := range dials {
-		if retry.IsReady(d.done) && d.broker != nil { // dial.await checks those that are still in progress
+		if chans.IsReady(d.done) && d.broker != nil { // dial.await checks those that are still in progress
 			d.broker.conn.Close()
 		}
 	}

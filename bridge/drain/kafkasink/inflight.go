@@ -5,7 +5,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/status"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // throttleShownFor is how long the status keeps reporting the quota after a broker's throttle time has
@@ -19,7 +19,7 @@ func (s *Sink) describeInFlight(u *status.Uplink) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, d := range s.dials {
-		if !retry.IsReady(d.done) || d.broker == nil {
+		if !chans.IsReady(d.done) || d.broker == nil {
 			continue
 		}
 		throttledUntil := d.broker.conn.ThrottledUntil()

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // Protocol timing, which must be the same on all gateways. See the package documentation.
@@ -219,7 +219,7 @@ func (l *Lease) keepAlive(ctx context.Context) (released bool) {
 	defer ticker.Stop()
 	var failure error // of the last renewal
 	for {
-		_ = retry.Await(ctx, ticker.C)
+		_ = chans.Await(ctx, ticker.C)
 		mayRelease := failure == nil || ctx.Err() != nil // in an outage, it is cheaper to let it expire
 		if mayRelease && l.endIfUnused(ctx.Err() != nil) {
 			return l.release(context.WithoutCancel(ctx)) == nil

@@ -19,6 +19,8 @@ import (
 	"cistern/bridge/mqtt/topicmap"
 	"cistern/bridge/record"
 	"cistern/bridge/status"
+	"cistern/gossip/base/chans"
+	"cistern/gossip/base/loglimit"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
@@ -57,7 +59,7 @@ type Bridge struct {
 	sink              *Sink
 	toRemote, toLocal topicmap.Mapper
 	reading           chan struct{} // semaphore; see maxReading
-	losses            *retry.LogLimiter
+	losses            *loglimit.Logger
 	restoring         bool      // a connection closed during restoreRetained; used by one connection at a time
 	restoredAll       time.Time // when that last included the unchanged messages
 
@@ -78,7 +80,7 @@ func NewBridge(broker Config, c BridgeConfig) (*Bridge, error) {
 	}
 	s.uplink.Name = "bridge"
 	s.bridge = &Bridge{cfg: c, sink: s, toRemote: c.Topics.ToRemote(), toLocal: c.Topics.ToLocal(), reading: make(chan struct{}, maxReading),
-		losses: retry.NewLogLimiter(broker.Logger), readers: map[metadata.PartitionID]*logReader{}}
+		losses: loglimit.New(broker.Logger), readers: map[metadata.PartitionID]*logReader{}}
 	return s.bridge, nil
 }
 
@@ -155,7 +157,7 @@ func (b *Bridge) setConnected(connected bool) {
 // reserve returns the limiter's reservation for a packet, once it is granted or ctx is canceled.
 func (b *Bridge) reserve(ctx context.Context, c *conn, p *packet.Publish) (r *pace.Reservation, hasWaited bool) {
 	r = b.cfg.Limiter.Reserve(pace.Class{Lane: "bridge " + b.cfg.Name}, p.Size(c.version))
-	if retry.IsReady(r.Granted()) {
+	if chans.IsReady(r.Granted()) {
 		return r, false
 	}
 	c.flush()
@@ -166,7 +168,7 @@ func (b *Bridge) reserve(ctx context.Context, c *conn, p *packet.Publish) (r *pa
 // awaitGrant waits until the limiter allows a message, or ctx is canceled. A wait for the schedule or for the next day's
 // budget counts as an outage.
 func (b *Bridge) awaitGrant(ctx context.Context, r *pace.Reservation) {
-	for ctx.Err() == nil && !retry.IsReady(r.Granted()) {
+	for ctx.Err() == nil && !chans.IsReady(r.Granted()) {
 		if reason := b.cfg.Limiter.Status().Reason; reason == pace.ClosedBudget || reason == pace.ClosedSchedule {
 			b.mu.Lock()
 			b.limited = reason

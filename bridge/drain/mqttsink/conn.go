@@ -13,6 +13,7 @@ import (
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 )
 
@@ -138,7 +139,7 @@ func (c *conn) publish(p *packet.Publish, f *inflightMsg) {
 	}
 	if len(c.inflight) == 0 {
 		c.progress = time.Now()
-		retry.Wake(c.sending)
+		chans.Wake(c.sending)
 	}
 	c.sent++
 	f.number = c.sent
@@ -259,7 +260,7 @@ func (c *conn) awaitRead() {
 	c.pings.answered = read
 	c.mu.Unlock()
 	_ = c.send(packet.AppendPingreq(nil)) // an error closes the connection
-	_ = retry.Await(c.ctx, read)
+	_ = chans.Await(c.ctx, read)
 }
 
 func (c *conn) handlePingresp() {
@@ -268,7 +269,7 @@ func (c *conn) handlePingresp() {
 	if c.pings.open == 1 {
 		c.pings.read = c.pings.last
 		c.pings.readAt = time.Now()
-		retry.Wake(c.pings.answered)
+		chans.Wake(c.pings.answered)
 	}
 	c.pings.open = max(0, c.pings.open-1)
 }

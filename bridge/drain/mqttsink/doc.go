@@ -11,7 +11,7 @@
 // the record's value. The message has the retain flag if the device set it; see [publisher.shouldRetain].
 //
 // With MQTT 5, user properties carry the rest of the record: its headers, cistern.time (Unix milliseconds),
-// cistern.id (see [message.HeaderID]), and cistern.key if the topic does not contain the key. Content type,
+// cistern.id (see [record.HeaderID]), and cistern.key if the topic does not contain the key. Content type,
 // response topic, correlation data and payload format are the ones that the device sent. A value that is not
 // a valid MQTT string is base64-encoded, and -base64 is appended to the name of its property. MQTT 3.1.1
 // can't carry any of this. The mqtt.topic and cistern.site headers are omitted when the topic and the ID

@@ -13,6 +13,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
 	"cistern/bridge/record"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -177,7 +178,7 @@ func (r *logReader) Records(ctx context.Context) iter.Seq[*queuedRecord] {
 			if next < r.log.HighWatermark() {
 				next, more = r.read(ctx, next, yield)
 			} else {
-				more = yield(nil) && retry.Await(ctx, r.moved) == nil
+				more = yield(nil) && chans.Await(ctx, r.moved) == nil
 			}
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"sync"
 
 	"cistern/bridge/drain"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -107,7 +107,7 @@ func (q *queue) Send(b []byte, h *batch.Header, sequence int32, done func(int64,
 	q.next = (sequence + h.Count) & math.MaxInt32 // sequence numbers wrap around to 0
 	q.batches = append(q.batches, &queuedBatch{bytes: b, header: *h, sequence: sequence, done: done})
 	q.reportDone() // the upstream may already have all of its records
-	retry.Wake(q.more)
+	chans.Wake(q.more)
 }
 
 // startQueue returns a new queue whose goroutine calls publish whenever there are batches; see

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // minWindow is the number of messages that may be in flight before the broker has acknowledged any.
@@ -128,7 +128,7 @@ func (w *window) release(c credit) {
 	w.inFlight.messages -= c.messages
 	w.inFlight.bytes -= c.bytes
 	w.burstOpen = w.burstOpen && c.messages == 0
-	retry.Wake(w.released)
+	chans.Wake(w.released)
 }
 
 // acknowledge records that the broker accepted a message rtt after it was sent.

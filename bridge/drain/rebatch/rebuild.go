@@ -7,13 +7,13 @@ import (
 	"sync"
 
 	"cistern/bridge/record"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/sched"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
 
 // plausibleFrom is the start of 2024, in Unix milliseconds. A clock that was set manually shows a later time.
-// A record that has batch.HeaderClock and an earlier timestamp does not get message.HeaderTime.
+// A record that has batch.HeaderClock and an earlier timestamp does not get record.HeaderTime.
 const plausibleFrom = 1_704_067_200_000
 
 // Limits for building batches.
@@ -180,7 +180,7 @@ func maxSize(b []byte, codec metadata.Codec, limit int) int {
 // gather adds the records of up to n stored batches to w's builder, until the outgoing batch is full. It only
 // returns an error if the first batch is damaged. If a later one is damaged, it stops before that batch.
 func (w *worker) gather(run []byte, n int, o *Options) error {
-	var y retry.Yielder
+	var y sched.Yielder
 	for i := range n {
 		y.Yield()
 		b, rest, err := batch.Next(run)
@@ -276,7 +276,7 @@ func (w *worker) headers(o *Options) []batch.RecordHeader {
 	return all
 }
 
-// addsTime reports whether a record with this timestamp gets message.HeaderTime.
+// addsTime reports whether a record with this timestamp gets record.HeaderTime.
 func (o *Options) addsTime(ts int64) bool {
 	return o.OriginalTime || (!o.Times.keeps(ts) && !o.omitsHeaders)
 }

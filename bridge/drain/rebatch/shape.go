@@ -85,7 +85,7 @@ type Options struct {
 	StreamCodec metadata.Codec
 	// Uncompressed leaves new batches uncompressed, for a sink that is going to unpack them anyway.
 	Uncompressed bool
-	// OriginalTime adds the header message.HeaderTime to every record.
+	// OriginalTime adds the header record.HeaderTime to every record.
 	OriginalTime bool
 	// Uncorrected adds the header record.HeaderUncorrected to every record.
 	Uncorrected bool

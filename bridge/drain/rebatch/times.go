@@ -14,7 +14,7 @@ import (
 const DelayedAfter = 15 * time.Minute
 
 // Times determines which records keep their timestamps. Every other record is restamped: its timestamp
-// becomes Now, and the original goes into the header message.HeaderTime. Times are in Unix milliseconds. With
+// becomes Now, and the original goes into the header record.HeaderTime. Times are in Unix milliseconds. With
 // the zero value, all records keep their timestamps.
 type Times struct {
 	Now            int64 // the upstream's current time

@@ -9,7 +9,7 @@
 //
 // Timestamps don't necessarily increase with offsets, so the records in a time range may be anywhere in a
 // log. A drainer needs contiguous offsets, because it derives sequence numbers from them. It is therefore
-// given a view of each log, which renumbers the selected records from 0 and adds message.HeaderReplayed as it
+// given a view of each log, which renumbers the selected records from 0 and adds record.HeaderReplayed as it
 // reads them:
 //
 //	log    … 40  41  42  43  44  45  46  47 │ 48  49  backlog: left to the live drain

@@ -16,6 +16,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
 	"cistern/bridge/status"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
@@ -82,7 +83,7 @@ func (s Selection) Validate() error {
 
 // Config configures a Replay.
 type Config struct {
-	ID string // the value of message.HeaderReplayed
+	ID string // the value of record.HeaderReplayed
 	Selection
 	Sources []Source
 
@@ -120,7 +121,7 @@ func New(c Config) *Replay {
 		Limiter: c.Limiter, Envelope: c.Envelope, IsReplay: true,
 		LaneFor:              func(string) string { return pace.ReplayLane },
 		CodecFor:             func(stream string) metadata.Codec { return codecs[stream] },
-		OnCursor:             func(metadata.PartitionID, int64) { retry.Wake(r.moved) },
+		OnCursor:             func(metadata.PartitionID, int64) { chans.Wake(r.moved) },
 		OnPossibleDuplicates: func(status.InDoubtRange) { r.inDoubt.Store(true) },
 		// The drainer's log messages would read like data loss in the live drain, at offsets that no log has.
 		// Progress reports the same information.

@@ -13,7 +13,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/record"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/sched"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -108,7 +108,7 @@ func (v *view) step(from, to int64, visit visitor) (next int64, err error) {
 	if err != nil || len(v.buf) == 0 {
 		return from, v.readError(from, to, err)
 	}
-	var y retry.Yielder
+	var y sched.Yielder
 	for rest := v.buf; len(rest) > 0 && from < to; {
 		y.Yield()
 		var h batch.Header

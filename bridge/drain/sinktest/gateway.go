@@ -11,7 +11,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/status"
 	"cistern/gossip/base/await"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 )
 
@@ -117,7 +117,7 @@ func Start(t testing.TB, sink drain.Sink, s Setup, logs ...*Log) *Gateway {
 func (g *Gateway) AwaitDrained(stop <-chan struct{}, logs ...*Log) {
 	g.t.Helper()
 	g.Until("all records are drained", func(drain.Status) bool {
-		return retry.IsReady(stop) || !slices.ContainsFunc(logs, func(l *Log) bool { return g.Cursor(l) != l.HighWatermark() })
+		return chans.IsReady(stop) || !slices.ContainsFunc(logs, func(l *Log) bool { return g.Cursor(l) != l.HighWatermark() })
 	})
 }
 

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -30,7 +30,7 @@ type Log struct {
 	mu       sync.Mutex
 	batches  [][]byte
 	end      int64
-	watchers retry.Watchers
+	watchers chans.Watchers
 }
 
 // NewLog returns an empty log.

@@ -21,6 +21,7 @@ import (
 	"cistern/bridge/kafka"
 	"cistern/bridge/netutil/admission"
 	"cistern/bridge/problem"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/transport"
@@ -231,7 +232,7 @@ func (s *authState) checkValid(accounts auth.Accounts) error {
 func (s *Server) watchCredentials(ctx context.Context) {
 	tick := retry.NewTicker(auth.RecheckInterval)
 	defer tick.Stop()
-	for retry.Await(ctx, tick.C) == nil {
+	for chans.Await(ctx, tick.C) == nil {
 		for key := range s.clients.Range {
 			c := key.(*client)
 			ident := c.auth.identity.Load()

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 )
 
@@ -36,7 +36,7 @@ func (f *fetch) next() *fetch {
 // It closes offer before returning.
 func (f *fetch) readAhead(ctx context.Context, start <-chan struct{}, offer chan<- *fetch) {
 	defer close(offer)
-	if retry.Await(ctx, start) != nil {
+	if chans.Await(ctx, start) != nil {
 		return
 	}
 	if f.read(ctx); f.records == nil {

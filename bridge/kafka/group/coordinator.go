@@ -13,8 +13,9 @@ import (
 
 	"cistern/bridge/auth"
 	"cistern/bridge/problem"
+	"cistern/gossip/base/chans"
+	"cistern/gossip/base/loglimit"
 	"cistern/gossip/base/quota"
-	"cistern/gossip/base/retry"
 	"cistern/segstore/table"
 )
 
@@ -55,7 +56,7 @@ type Coordinator struct {
 	mayReadMore func(user, other string) bool
 	report      func(problem.Problem)
 	log         *slog.Logger
-	limiter     *retry.LogLimiter // for warnings that clients can trigger
+	limiter     *loglimit.Logger // for warnings that clients can trigger
 
 	mu     sync.Mutex
 	epoch  int32             // the table's leader epoch for which groups is valid, or notLeading
@@ -88,7 +89,7 @@ func New(cfg Config) *Coordinator {
 	}
 	return &Coordinator{table: cfg.Table, users: cfg.Users, mayReadMore: cfg.MayReadMore,
 		report: cfg.Report, limits: newLimits(func(s quota.Shortage) { cfg.Report(problem.FromShortage(s)) }),
-		log: cfg.Logger, limiter: retry.NewLogLimiter(cfg.Logger), epoch: notLeading, groups: map[string]*group{},
+		log: cfg.Logger, limiter: loglimit.New(cfg.Logger), epoch: notLeading, groups: map[string]*group{},
 		wake: make(chan struct{}, 1), queued: make(chan struct{}, 1)}
 }
 
@@ -178,7 +179,7 @@ func (c *Coordinator) advanceAll() time.Duration {
 func (c *Coordinator) schedule(at time.Time) {
 	if at.Before(c.next) {
 		c.next = at
-		retry.Wake(c.wake)
+		chans.Wake(c.wake)
 	}
 }
 
@@ -204,7 +205,7 @@ func (c *Coordinator) Serve(ctx context.Context, from Client, req kmsg.Request, 
 		reply(Rejection(req, kerr.NotCoordinator.Code))
 		return
 	case epoch != c.epoch:
-		retry.Wake(c.wake)
+		chans.Wake(c.wake)
 		reply(Rejection(req, kerr.CoordinatorLoadInProgress.Code))
 		return
 	case !c.authorizeRequest(from, req):

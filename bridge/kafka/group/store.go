@@ -15,8 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/vmihailenco/msgpack/v5"
 
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/quota"
-	"cistern/gossip/base/retry"
 	"cistern/segstore"
 	"cistern/segstore/replica"
 	"cistern/segstore/table"
@@ -64,7 +64,7 @@ func (c *Coordinator) enqueueWrite(w *write) {
 	for _, x := range rejected {
 		x.done(kerr.CoordinatorNotAvailable.Code)
 	}
-	retry.Wake(c.queued)
+	chans.Wake(c.queued)
 }
 
 func (c *Coordinator) dequeue(writes []*write) {
@@ -75,7 +75,7 @@ func (c *Coordinator) dequeue(writes []*write) {
 
 // writeAll applies queued writes until ctx is canceled.
 func (c *Coordinator) writeAll(ctx context.Context) {
-	for retry.Await(ctx, c.queued) == nil {
+	for chans.Await(ctx, c.queued) == nil {
 		for ctx.Err() == nil && c.writeNext(ctx) {
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"cistern/bridge/kafka"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore/replica"
 )
@@ -48,11 +48,11 @@ func (s *sender) add(batches []*replica.Append) {
 			go finish(a, -1, fmt.Errorf("%w: %w", replica.ErrTooLarge, err))
 		case s.closed || !s.queue.add(a):
 			go s.reject(batches[i:], errQueueFull)
-			retry.Wake(s.wake)
+			chans.Wake(s.wake)
 			return
 		}
 	}
-	retry.Wake(s.wake)
+	chans.Wake(s.wake)
 }
 
 // checkSize returns an error if a batch of this size would make the leader close the connection.
@@ -100,7 +100,7 @@ func (s *sender) await(ctx context.Context) bool {
 		if s.hasBatches() {
 			return true
 		}
-		_ = retry.Await(ctx, s.wake)
+		_ = chans.Await(ctx, s.wake)
 	}
 	return false
 }
@@ -195,7 +195,7 @@ func (s *sender) finishCall(c *call) {
 	defer s.mu.Unlock()
 	s.requests--
 	s.bytes -= c.bytes
-	retry.Wake(s.wake)
+	chans.Wake(s.wake)
 }
 
 // rejectSent rejects the batches that have no result when a connection closes. The queued batches fail with

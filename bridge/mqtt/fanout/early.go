@@ -9,7 +9,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -134,7 +134,7 @@ func (e *earlyMessages) add(m *record.Message, sum uint64, held bool) {
 	e.bytes += m.Size
 	e.entries = append(e.entries, entry{at: time.Now(), sum: sum, message: m, held: held})
 	if !e.isNew.Swap(true) {
-		retry.Wake(e.added)
+		chans.Wake(e.added)
 	}
 }
 

@@ -12,9 +12,9 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
+	"cistern/gossip/base/loglimit"
 	"cistern/gossip/base/metric"
 	"cistern/gossip/base/quota"
-	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -135,7 +135,7 @@ type Fanout struct {
 	searches   searches
 	superseded supersededSet
 	finds      chan struct{} // semaphore that limits concurrent calls of Find
-	limiter    *retry.LogLimiter
+	limiter    *loglimit.Logger
 	abandoned  chan struct{} // closed by StopWaiting
 
 	mu         sync.RWMutex
@@ -164,7 +164,7 @@ func New(c Config) *Fanout {
 	if c.Seconds == nil {
 		c.Seconds = func() int64 { return time.Now().Unix() }
 	}
-	return &Fanout{c: c, limits: defaultTailLimits, partitions: map[metadata.PartitionID]*partition{}, limiter: retry.NewLogLimiter(c.Logger), resumed: map[*Reader]struct{}{},
+	return &Fanout{c: c, limits: defaultTailLimits, partitions: map[metadata.PartitionID]*partition{}, limiter: loglimit.New(c.Logger), resumed: map[*Reader]struct{}{},
 		shares: map[string]*Share{}, finds: make(chan struct{}, maxConcurrentFinds), sharesDue: make(chan struct{}, 1), abandoned: make(chan struct{}),
 		shareLimit: quota.Limit{Resource: "shared subscriptions (about 1,000 per gateway)", Max: maxSharesBytes, Report: c.Report}}
 }

@@ -6,7 +6,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -46,7 +46,7 @@ func (l *testLog) commit(records ...*batch.Record) {
 	l.batches = append(l.batches, one)
 	l.end += int64(len(records))
 	for w := range l.watchers {
-		retry.Wake(w)
+		chans.Wake(w)
 	}
 }
 

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 )
 
@@ -66,7 +66,7 @@ func (f *Fanout) close(p *partition) {
 }
 
 func (p *partition) isClosed() bool {
-	return retry.IsReady(p.done)
+	return chans.IsReady(p.done)
 }
 
 // whenReached returns a channel that is closed when the live tail reaches offset. Fanout.mu must be held.

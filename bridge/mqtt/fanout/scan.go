@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"cistern/bridge/record"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -23,7 +23,7 @@ func (f *Fanout) Scan(ctx context.Context, p metadata.PartitionID, position int6
 	}
 	if r, ok := log.(Refresher); ok {
 		if done := r.Refresh(); done != nil {
-			if err := retry.Await(ctx, done); err != nil {
+			if err := chans.Await(ctx, done); err != nil {
 				return err
 			}
 		}

@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 )
 
@@ -97,7 +97,7 @@ func (f *Fanout) signalShares() {
 }
 
 // wakeShares asks runShares to update all shared subscriptions, but does not start it.
-func (f *Fanout) wakeShares() { retry.Wake(f.sharesDue) }
+func (f *Fanout) wakeShares() { chans.Wake(f.sharesDue) }
 
 // runShares keeps the shared subscriptions updated for as long as they have local members.
 func (f *Fanout) runShares() {

@@ -15,7 +15,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/loglimit"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -277,7 +277,7 @@ func TestUnavailablePartitionIsLoggedEachMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, f := newFakeSite(2)
 		var log bytes.Buffer
-		f.limiter = retry.NewLogLimiter(slog.New(slog.NewTextHandler(&log, nil)))
+		f.limiter = loglimit.New(slog.New(slog.NewTextHandler(&log, nil)))
 		site.setUnavailable(0, true)
 		var all []*Reader
 		for range 10 {

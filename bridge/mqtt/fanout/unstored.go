@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"cistern/bridge/record"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 const (
@@ -59,7 +59,7 @@ func (f *Fanout) PublishUnstored(u record.Unstored) {
 	q.entries = append(q.entries, unstoredEntry{u, time.Now().Add(maxUnstoredWait)})
 	q.bytes += u.Message.Size
 	q.length.Add(1)
-	retry.Wake(p.early.added)
+	chans.Wake(p.early.added)
 }
 
 // pop removes and returns the oldest message if the live tail has reached its position or it has waited long

@@ -21,6 +21,8 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 
 	"cistern/bridge/record"
+	"cistern/gossip/base/chans"
+	"cistern/gossip/base/loglimit"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/gossip/transport"
@@ -52,7 +54,7 @@ type Config struct {
 // Relay sends and receives the unstored messages of one gateway.
 type Relay struct {
 	cfg     Config
-	limiter *retry.LogLimiter
+	limiter *loglimit.Logger
 	running sync.WaitGroup
 
 	mu     sync.Mutex
@@ -75,7 +77,7 @@ type frame struct {
 
 // New returns a Relay. It sends and receives only while Run is running.
 func New(cfg Config) *Relay {
-	return &Relay{cfg: cfg, limiter: retry.NewLogLimiter(cfg.Logger), queues: map[metadata.NodeID]*queue{}}
+	return &Relay{cfg: cfg, limiter: loglimit.New(cfg.Logger), queues: map[metadata.NodeID]*queue{}}
 }
 
 // Run receives messages on ln, which must accept connections only from gateways of the site. It returns nil
@@ -144,7 +146,7 @@ func (r *Relay) Send(all []record.Unstored) {
 			q.frames = append(q.frames, f)
 			q.bytes += len(f.bytes)
 		}
-		retry.Wake(q.added)
+		chans.Wake(q.added)
 	}
 }
 
@@ -227,7 +229,7 @@ func (l *link) close() {
 }
 
 func (r *Relay) write(ctx context.Context, l *link, to metadata.Member, frames [][]byte) error {
-	if l.conn == nil || retry.IsReady(l.closed) {
+	if l.conn == nil || chans.IsReady(l.closed) {
 		l.close()
 		conn, err := transport.DialGateway(ctx, r.cfg.Dial, to.Name, to.Address, Protocol)
 		if err != nil {

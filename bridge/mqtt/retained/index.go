@@ -20,9 +20,9 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
 	"cistern/gossip/base/human"
+	"cistern/gossip/base/loglimit"
 	"cistern/gossip/base/metric"
 	"cistern/gossip/base/quota"
-	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/table"
@@ -75,7 +75,7 @@ type Config struct {
 // Index holds the retained messages of all topics. It implements fanout.Retained.
 type Index struct {
 	c        Config
-	limiter  *retry.LogLimiter
+	limiter  *loglimit.Logger
 	rejected *metrics.Counter // messages that were not retained because the table is full
 	missed   *metrics.Counter // messages that a new subscriber missed; the same counter as fanout.Config.Missed
 
@@ -105,7 +105,7 @@ type Index struct {
 func New(c Config) *Index {
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	c.Metrics = cmp.Or(c.Metrics, metrics.NewSet())
-	i := &Index{c: c, limiter: retry.NewLogLimiter(c.Logger),
+	i := &Index{c: c, limiter: loglimit.New(c.Logger),
 		unstoredAdded: make(chan struct{}, 1), recent: map[string]value{}, caughtUp: map[metadata.PartitionID]int64{}, led: map[metadata.PartitionID]*progress{},
 		rescued: rescued{added: make(chan struct{}, 1), values: map[string]value{}, unsaved: map[string]value{},
 			ranges: map[metadata.PartitionID]rescuedRange{}, files: rescueFiles{dir: c.RescueDir}},

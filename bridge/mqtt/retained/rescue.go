@@ -6,8 +6,8 @@ import (
 	"sync"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/incident"
-	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/table"
@@ -280,7 +280,7 @@ func (r *rescued) setRange(last rescuedRange) {
 	defer r.mu.Unlock()
 	r.ranges[last.log.Partition()] = last
 	r.changed = true
-	retry.Wake(r.added)
+	chans.Wake(r.added)
 }
 
 // covers reports whether Rescue has read all of a partition's records in the range [from, to).

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"cistern/bridge/record"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 )
 
@@ -36,19 +37,19 @@ func (i *Index) RetainUnstored(u record.Unstored) {
 		return
 	}
 	i.putRecent(u.Message, v)
-	retry.Wake(i.unstoredAdded)
+	chans.Wake(i.unstoredAdded)
 }
 
 // writeUnstored moves unstored messages from the recent set to the table until ctx is canceled.
 func (i *Index) writeUnstored(ctx context.Context) {
 	backoff := retry.Backoff{Min: time.Second, Max: minBackoff}
-	for retry.Await(ctx, i.unstoredAdded) == nil {
+	for chans.Await(ctx, i.unstoredAdded) == nil {
 		wait := unstoredWriteInterval
 		if err := i.putUnstored(ctx); err == nil {
 			backoff.Reset()
 		} else {
 			wait = backoff.Next()
-			retry.Wake(i.unstoredAdded)
+			chans.Wake(i.unstoredAdded)
 		}
 		_ = retry.Sleep(ctx, wait)
 	}

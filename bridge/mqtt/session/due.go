@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/incident"
-	"cistern/gossip/base/retry"
 	"cistern/segstore/table"
 )
 
@@ -285,7 +285,7 @@ func (d *Durable) publishOldWill(ctx context.Context, id string, e *entry) {
 	try()
 	ctx, cancel := context.WithTimeout(ctx, d.c.Table.Timeout(diskTimeout))
 	defer cancel()
-	_ = retry.Await(ctx, stored)
+	_ = chans.Await(ctx, stored)
 }
 
 // shouldRetryWill reports whether publishOldWill should keep retrying a will. If not, the will is counted as lost.

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -158,7 +159,7 @@ func (d *Durable) Run(ctx context.Context) error {
 	}
 	tick := retry.NewTicker(tickInterval)
 	defer tick.Stop()
-	for ctx.Err() == nil && retry.Await(ctx, tick.C) == nil {
+	for ctx.Err() == nil && chans.Await(ctx, tick.C) == nil {
 		d.tick()
 	}
 	running.Wait()

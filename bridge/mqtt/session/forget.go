@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"time"
 
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/fault"
-	"cistern/gossip/base/retry"
 )
 
 // ErrUnknownClient is returned by Forget for a client ID that has no session, will or owner.
@@ -14,7 +14,7 @@ var ErrUnknownClient = fault.NotFound.Errorf("no such client id")
 
 // Forget implements Registry.
 func (d *Durable) Forget(ctx context.Context, id string) error {
-	if err := retry.Await(ctx, d.ready); err != nil {
+	if err := chans.Await(ctx, d.ready); err != nil {
 		return err
 	}
 	d.ownersMu.Lock()

@@ -7,6 +7,7 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 	"cistern/segstore/table"
 )
@@ -119,7 +120,7 @@ func (d *Durable) ClaimID(id string, o Owner, replaces string) {
 		claim.replaces = old.replaces
 	}
 	d.newOwners[id] = claim
-	retry.Wake(d.ownerWork)
+	chans.Wake(d.ownerWork)
 }
 
 // maintainOwners writes new owners and deletes expired ones until ctx is canceled.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"sync"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // keySeparator terminates the client ID in a session key. Client IDs cannot contain a zero byte (MQTT 5,
@@ -68,7 +68,7 @@ func (idx *keyIndex) lookup(id string) []string {
 
 // Keys implements Store.
 func (d *Durable) Keys(ctx context.Context, id string) (uses []KeyUse, err error) {
-	if err := retry.Await(ctx, d.ready); err != nil {
+	if err := chans.Await(ctx, d.ready); err != nil {
 		return nil, err
 	}
 	d.mu.Lock()

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 )
 
@@ -20,7 +21,7 @@ const (
 
 // Open implements Store.
 func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
-	if err := retry.Await(ctx, d.ready); err != nil {
+	if err := chans.Await(ctx, d.ready); err != nil {
 		return nil, err
 	}
 	if err := d.awaitTakeover(ctx, c); err != nil {

@@ -5,7 +5,7 @@ import (
 	"context"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // positionsInterval is how often positions are written. After a crash, clients receive up to this interval's
@@ -18,7 +18,7 @@ const positionsInterval = 10 * time.Second
 func (d *Durable) savePositions(ctx context.Context) {
 	tick := time.NewTicker(positionsInterval)
 	defer tick.Stop()
-	for retry.Await(ctx, tick.C) == nil {
+	for chans.Await(ctx, tick.C) == nil {
 		live := storeOffsets(d.server.LivePositions()) // read before calling Idle, so that idle clients have all of these records
 		idle, hasPositions := d.saveClients(ctx)
 		d.mu.Lock()

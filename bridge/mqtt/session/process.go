@@ -10,7 +10,7 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore/table"
 )
@@ -44,7 +44,7 @@ const (
 // announce schedules a background write of this process's entry. d.mu must be held.
 func (d *Durable) announce() {
 	d.mustWriteProcess = true
-	retry.Wake(d.work)
+	chans.Wake(d.work)
 }
 
 // announceNow writes this process's entry. Once it succeeds, the local table is up to date.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 	"cistern/segstore/table"
 )
@@ -41,7 +42,7 @@ func (d *Durable) queue(cl *client) {
 	if !cl.dirty {
 		cl.dirty = true
 		d.dirty = append(d.dirty, cl)
-		retry.Wake(d.work)
+		chans.Wake(d.work)
 	}
 }
 
@@ -59,7 +60,7 @@ func (d *Durable) write(ctx context.Context) {
 	}
 	for ctx.Err() == nil {
 		if !d.writeNext(ctx) {
-			_ = retry.Await(ctx, d.work)
+			_ = chans.Await(ctx, d.work)
 		}
 	}
 }
@@ -108,7 +109,7 @@ func (d *Durable) writeNext(ctx context.Context) bool {
 func (d *Durable) setReady() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if !retry.IsReady(d.ready) {
+	if !chans.IsReady(d.ready) {
 		close(d.ready)
 	}
 }
@@ -256,7 +257,7 @@ func (d *Durable) await(ctx context.Context, cl *client, number int) error {
 		if written || err != nil {
 			return err
 		}
-		if err := retry.Await(ctx, outcome); err != nil {
+		if err := chans.Await(ctx, outcome); err != nil {
 			return err
 		}
 	}

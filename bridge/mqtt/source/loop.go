@@ -18,7 +18,7 @@ import (
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/pahoconn"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // Uplink describes the MQTT broker to which the site drains its records, which may come back through a
@@ -149,7 +149,7 @@ func (s *Source) hasNotice(ctx context.Context, topic string) (has, known bool) 
 		return false, false
 	}
 	defer conn.Close(true)
-	if retry.Await(ctx, conn.SubscribeMultiple(map[string]byte{topic: 0}, nil).Done()) == nil {
+	if chans.Await(ctx, conn.SubscribeMultiple(map[string]byte{topic: 0}, nil).Done()) == nil {
 		conn.SubscribeMultiple(map[string]byte{versionTopic: 0}, nil) // its message arrives after the notice
 	}
 	<-ctx.Done()

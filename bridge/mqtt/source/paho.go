@@ -9,7 +9,7 @@ import (
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/pahoconn"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // paho is the transport to a broker that speaks only MQTT 3.1.1.
@@ -27,7 +27,7 @@ func (c *connection) dialPaho(clientCfg *client.Config, protocol client.Protocol
 	conn, err := pahoconn.Dial(c.ctx, config, func(o *mqtt.ClientOptions) {
 		o.SetCleanSession(c.config.CleanSession).SetAutoAckDisabled(true).SetOrderMatters(true)
 		o.SetDefaultPublishHandler(func(_ mqtt.Client, m mqtt.Message) { // set before connecting, since a resumed session delivers messages immediately
-			if retry.Await(attempt, c.ready) == nil && attempt.Err() == nil {
+			if chans.Await(attempt, c.ready) == nil && attempt.Err() == nil {
 				c.handlePaho(m)
 			}
 		})
@@ -75,7 +75,7 @@ func (p *paho) subscribe(requests ...request) (<-chan []byte, error) {
 	token := p.client.SubscribeMultiple(filters, nil).(*mqtt.SubscribeToken)
 	result := make(chan []byte, 1)
 	go func() {
-		if retry.Await(p.ctx, token.Done()) != nil {
+		if chans.Await(p.ctx, token.Done()) != nil {
 			return
 		}
 		if err := token.Error(); err != nil {

@@ -10,6 +10,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
 	"cistern/bridge/record"
+	"cistern/gossip/base/loglimit"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -51,8 +52,8 @@ type Source struct {
 
 	echoes echoes // only on shared connections
 
-	hadSession bool              // whether the source has been connected before; used by one connection at a time
-	rejected   *retry.LogLimiter // limits logging of messages that cannot be stored
+	hadSession bool             // whether the source has been connected before; used by one connection at a time
+	rejected   *loglimit.Logger // limits logging of messages that cannot be stored
 }
 
 // timing holds a source's timeouts and intervals. Tests override them.
@@ -103,7 +104,7 @@ func New(config Config, creds *certs.Credentials, router Router, appender Append
 		retained: func(string) (*record.Message, bool) { return nil, false },
 		toLocal:  config.Topics.ToLocal(), toRemote: config.Topics.ToRemote(), subscriptions: subscriptionsFor(config.Topics),
 	}
-	s.rejected = retry.NewLogLimiter(s.log)
+	s.rejected = loglimit.New(s.log)
 	s.timing.keepAlive = cmp.Or(config.KeepAlive, s.timing.keepAlive)
 	return s
 }

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // errWindowFull closes a connection whose window has been full for too long.
@@ -65,7 +65,7 @@ func (w *window) put(ctx context.Context, m *inbound, canAck bool, timeout time.
 			return err
 		}
 		if w.tryPut(entry{message: m, bytes: size, canAck: canAck}) {
-			retry.Wake(w.arrived)
+			chans.Wake(w.arrived)
 			return nil
 		}
 		if timeout == 0 {
@@ -106,7 +106,7 @@ func (w *window) next(ctx context.Context) (uint64, *inbound, error) {
 		if seq, m, ok := w.take(); ok {
 			return seq, m, nil
 		}
-		_ = retry.Await(ctx, w.arrived)
+		_ = chans.Await(ctx, w.arrived)
 	}
 }
 
@@ -119,7 +119,7 @@ func (w *window) take() (uint64, *inbound, bool) {
 		if e := w.at(seq); !e.canAck {
 			return seq, e.message, true
 		}
-		retry.Wake(w.ackable)
+		chans.Wake(w.ackable)
 	}
 	return 0, nil, false
 }
@@ -160,7 +160,7 @@ func (w *window) Complete(seq uint64, _ int64, err error) (flush bool) {
 }
 
 // Flush implements ingest.Completion.
-func (w *window) Flush() { retry.Wake(w.ackable) }
+func (w *window) Flush() { chans.Wake(w.ackable) }
 
 // ready waits for messages that can be acknowledged and returns them in order of arrival, reusing buf. Call
 // release after acknowledging them. ready returns no messages once the window is finished.
@@ -173,7 +173,7 @@ func (w *window) ready(ctx context.Context, buf []*inbound) ([]*inbound, error) 
 		if len(messages) > 0 || done {
 			return messages, nil
 		}
-		_ = retry.Await(ctx, w.ackable)
+		_ = chans.Await(ctx, w.ackable)
 	}
 }
 
@@ -196,7 +196,7 @@ func (w *window) release(n int) {
 		w.acked++
 	}
 	w.mu.Unlock()
-	retry.Wake(w.space)
+	chans.Wake(w.space)
 }
 
 // finish lets the acknowledging goroutine exit: once every message returned by next has been acknowledged,
@@ -205,7 +205,7 @@ func (w *window) finish() {
 	w.mu.Lock()
 	w.finishing = true
 	w.mu.Unlock()
-	retry.Wake(w.ackable)
+	chans.Wake(w.ackable)
 }
 
 // len returns the number of unacknowledged messages.

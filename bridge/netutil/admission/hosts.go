@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"cistern/gossip/base/fault"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/loglimit"
 )
 
 // Hosts lists the names by which browsers may reach a listener that does not use TLS. The check prevents DNS
@@ -48,7 +48,7 @@ func hostName(host string) string {
 // Protect returns a handler that logs requests for any other name and passes them to reject. setting
 // names the option in which an operator can add a name.
 func (h Hosts) Protect(next http.Handler, setting string, log *slog.Logger, reject func(http.ResponseWriter, *http.Request, error)) http.Handler {
-	limiter := retry.NewLogLimiter(log)
+	limiter := loglimit.New(log)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if h.Allows(r.Host) {
 			next.ServeHTTP(w, r)

@@ -14,7 +14,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/base/await"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // connectParams holds the parameters with which a client connects.
@@ -156,7 +156,7 @@ func (c *client) read(in *packet.Reader) {
 			c.events = append(c.events, event{kind: packet.TypeDisconnect})
 		}
 		c.mu.Unlock()
-		if retry.Wake(c.changed); err != nil {
+		if chans.Wake(c.changed); err != nil {
 			return
 		}
 	}

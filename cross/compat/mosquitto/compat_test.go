@@ -21,8 +21,8 @@ import (
 	"cistern/cross/internal/rig"
 	"cistern/cross/internal/rig/rigtest"
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/porttest"
-	"cistern/gossip/base/retry"
 	"cistern/gossip/transport/sitekey"
 )
 
@@ -166,8 +166,8 @@ func startMosquitto(t *testing.T, s *scenario, f *files) *broker {
 			}
 		}
 	})
-	await.True(t, func() bool { return strings.Contains(p.Output(), " running\n") || retry.IsReady(p.Exited()) }, "Mosquitto to start")
-	if retry.IsReady(p.Exited()) {
+	await.True(t, func() bool { return strings.Contains(p.Output(), " running\n") || chans.IsReady(p.Exited()) }, "Mosquitto to start")
+	if chans.IsReady(p.Exited()) {
 		t.Fatalf("Mosquitto did not start:\n%s", p.Output())
 	}
 	return b

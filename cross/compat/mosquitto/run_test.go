@@ -11,7 +11,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/cross/internal/rig"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // broker is a Mosquitto, a standalone gateway or a site.
@@ -115,7 +115,7 @@ func (r *runner) run(s step, expected outcome) outcome {
 		if events := c.take(); len(events) > 0 {
 			got[name] = append(got[name], events...)
 		}
-		if retry.IsReady(c.closed) {
+		if chans.IsReady(c.closed) {
 			delete(r.clients, name)
 		}
 	}

@@ -25,7 +25,7 @@ import (
 	"cistern/cross/internal/apachekafka"
 	"cistern/cross/internal/fakekafka"
 	"cistern/gossip/base/await"
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -40,7 +40,7 @@ type backlog struct {
 	batches  [][]byte
 	start    int64
 	end      int64
-	watchers retry.Watchers
+	watchers chans.Watchers
 }
 
 // newBacklog returns an empty log whose first offset is start.

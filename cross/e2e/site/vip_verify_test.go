@@ -21,6 +21,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 )
 
@@ -259,7 +260,7 @@ func publishByPaho(ctx context.Context, h *Host, m *gapMeter) error {
 		case <-tick:
 			token := client.Publish("paho/"+h.IP, 1, false, "1")
 			go func() {
-				if retry.Await(ctx, token.Done()) == nil && token.Error() == nil {
+				if chans.Await(ctx, token.Done()) == nil && token.Error() == nil {
 					select {
 					case acked <- struct{}{}:
 					case <-ctx.Done():

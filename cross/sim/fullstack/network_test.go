@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"cistern/cross/sim/overlay"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/transport"
 )
@@ -124,7 +125,7 @@ func (n *nic) Dial(ctx context.Context, a net.Addr) (overlay.Socket, error) {
 	s.tester.Go(near.transmit) // a kernel goes on while its process is paused
 	s.tester.Go(far.transmit)
 	listener.backlog = append(listener.backlog, far)
-	retry.Wake(listener.readable)
+	chans.Wake(listener.readable)
 	return near, nil
 }
 
@@ -235,12 +236,12 @@ func (s *socket) awaitLink(timeout time.Duration) bool {
 func (s *socket) send(x segment) {
 	x.due = time.Now().Add(s.site.latency(s.ip, s.peer.ip))
 	s.sending = append(s.sending, x)
-	retry.Wake(s.sendable)
+	chans.Wake(s.sendable)
 }
 
 func (s *socket) receive(x segment) {
 	s.received = append(s.received, x)
-	retry.Wake(s.readable)
+	chans.Wake(s.readable)
 }
 
 // forget ends a socket without telling its peer. Segments that are on the wire still arrive.
@@ -252,8 +253,8 @@ func (s *socket) forget(err error) {
 func (s *socket) fail(err error) {
 	s.err = err
 	s.site.network.open = slices.DeleteFunc(s.site.network.open, func(other *socket) bool { return other == s })
-	retry.Wake(s.readable)
-	retry.Wake(s.sendable)
+	chans.Wake(s.readable)
+	chans.Wake(s.sendable)
 }
 
 func (s *socket) Close() error {
@@ -369,7 +370,7 @@ func (s *socket) SetDeadline(t time.Time) error {
 
 func (s *socket) SetReadDeadline(t time.Time) error {
 	s.readDeadline = t
-	retry.Wake(s.readable)
+	chans.Wake(s.readable)
 	return nil
 }
 

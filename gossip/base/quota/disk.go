@@ -11,7 +11,7 @@ import (
 	"time"
 	"unicode"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // Disk shares the disk space for the backlog among clients. An acknowledged record can't be evicted, so
@@ -191,7 +191,7 @@ func (d *Disk) IsFull() bool {
 
 // Measure asks Run to measure the free space. Take calls it as needed, but the owner must also call it every
 // few seconds, because free space changes for other reasons too.
-func (d *Disk) Measure() { retry.Wake(d.due) }
+func (d *Disk) Measure() { chans.Wake(d.due) }
 
 // Run measures the free space on demand until ctx is canceled, and then returns nil. The callback returns the
 // number of free bytes, or any larger number if that exceeds atMost. It may be slow.

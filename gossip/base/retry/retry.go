@@ -1,7 +1,5 @@
-// Package retry provides backoff between attempts, timers for periodic checks, and signals that cut a wait
-// short. In addition, [HungUp] distinguishes closed connections from other failures, [LogLimiter] keeps
-// repeated failures from filling the log, and [Yielder] keeps a long computation from delaying other
-// goroutines.
+// Package retry provides backoff between attempts and timers for periodic ones. [HungUp] distinguishes closed
+// connections from other failures.
 package retry
 
 import (

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 )
@@ -40,7 +40,7 @@ type Config struct {
 // Quorum implements metadata.Quorum. Only changes to streams survive a restart.
 type Quorum struct {
 	cfg      Config
-	watchers retry.Watchers
+	watchers chans.Watchers
 
 	proposing sync.Mutex
 	image     atomic.Pointer[metadata.Image]

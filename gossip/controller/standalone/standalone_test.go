@@ -7,7 +7,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 )
@@ -81,7 +81,7 @@ func TestNewStream(t *testing.T) {
 		t.Fatalf("got %v, calls %q; want store, apply", err, g.calls)
 	}
 	g.wantLeader(t, metadata.PartitionID{Stream: "orders"}, 0)
-	if !retry.IsReady(changed) {
+	if !chans.IsReady(changed) {
 		t.Error("the watcher was not notified")
 	}
 }

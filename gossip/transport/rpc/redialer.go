@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 )
 
 // Closer is implemented by [Conn] and by types that embed one.
@@ -43,14 +43,14 @@ func (r *Redialer[C]) Get(ctx context.Context, dial func(context.Context) (C, er
 		r.mu.Unlock()
 		return zero, ErrClosed
 	}
-	if r.last == nil || (retry.IsReady(r.last.done) && r.last.conn.Err() != nil) {
+	if r.last == nil || (chans.IsReady(r.last.done) && r.last.conn.Err() != nil) {
 		dialing, cancel := context.WithCancel(context.Background())
 		r.last = &attempt[C]{cancel: cancel, done: make(chan struct{})}
 		go r.run(dialing, r.last, dial)
 	}
 	a := r.last
 	r.mu.Unlock()
-	if err := retry.Await(ctx, a.done); err != nil {
+	if err := chans.Await(ctx, a.done); err != nil {
 		return zero, err
 	}
 	return a.conn, a.err
@@ -72,7 +72,7 @@ func (r *Redialer[C]) run(ctx context.Context, a *attempt[C], dial func(context.
 func (r *Redialer[C]) Current() (conn C) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.last == nil || !retry.IsReady(r.last.done) || r.last.conn.Err() != nil {
+	if r.last == nil || !chans.IsReady(r.last.done) || r.last.conn.Err() != nil {
 		return conn
 	}
 	return r.last.conn
@@ -83,7 +83,7 @@ func (r *Redialer[C]) Current() (conn C) {
 func (r *Redialer[C]) TakeIf(stale func(C) bool) (conn C, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.last == nil || !retry.IsReady(r.last.done) || !stale(r.last.conn) {
+	if r.last == nil || !chans.IsReady(r.last.done) || !stale(r.last.conn) {
 		return conn, false
 	}
 	conn = r.last.conn

@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"cistern/gossip/base/chans"
+	"cistern/gossip/base/loglimit"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -135,7 +137,7 @@ type Config struct {
 // Repairer fetches records that the local disk has lost from other replicas, one range at a time.
 type Repairer struct {
 	cfg      Config
-	limiter  *retry.LogLimiter
+	limiter  *loglimit.Logger
 	wake     chan struct{}
 	repaired atomic.Int64 // records
 	scrubbed atomic.Int64 // bytes
@@ -143,12 +145,12 @@ type Repairer struct {
 	mu           sync.Mutex // guards the fields below and those of each loss
 	losses       map[lossKey]*loss
 	unresponsive map[metadata.NodeID]time.Duration // unresponsive gateways, and the time until which they are skipped
-	watchers     retry.Watchers
+	watchers     chans.Watchers
 }
 
 // New returns a Repairer. It fetches records only while [Repairer.Run] is running.
 func New(cfg Config) *Repairer {
-	return &Repairer{cfg: cfg, limiter: retry.NewLogLimiter(cfg.Logger), wake: make(chan struct{}, 1), losses: map[lossKey]*loss{}, unresponsive: map[metadata.NodeID]time.Duration{}}
+	return &Repairer{cfg: cfg, limiter: loglimit.New(cfg.Logger), wake: make(chan struct{}, 1), losses: map[lossKey]*loss{}, unresponsive: map[metadata.NodeID]time.Duration{}}
 }
 
 // Repair starts fetching a range of lost records from another replica and returns the range's state. It does
@@ -221,7 +223,7 @@ func (r *Repairer) schedule(k lossKey, last int64) State {
 	if e == nil || e.hasStaleResult(last, hw, now) {
 		e = &loss{lossKey: k, last: last, since: now, due: now, backoff: backoff, unrecoverableEnd: k.first, hw: hw}
 		r.losses[k] = e
-		retry.Wake(r.wake)
+		chans.Wake(r.wake)
 	}
 	e.lastNeeded = now
 	e.last = max(e.last, last)
@@ -234,7 +236,7 @@ func (r *Repairer) schedule(k lossKey, last int64) State {
 		return Repaired
 	}
 	e.due = now // the disk may have free space again
-	retry.Wake(r.wake)
+	chans.Wake(r.wake)
 	if log != nil && log.IsInMemory(e.unrecoverableEnd) {
 		return Repaired
 	}
@@ -251,7 +253,7 @@ func (r *Repairer) MetadataChanged() {
 			e.due = 0
 		}
 	}
-	retry.Wake(r.wake)
+	chans.Wake(r.wake)
 }
 
 // Run fetches ranges as they become due, until ctx is canceled.

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -84,7 +84,7 @@ func (l *Log) awaitKnown(age time.Duration) bool {
 
 func (l *Log) isKnown() bool {
 	l.HighWatermark()
-	return retry.IsReady(l.hwKnown)
+	return chans.IsReady(l.hwKnown)
 }
 
 // useStaleReplica falls back to the high watermark of an out-of-sync local replica when no other gateway
@@ -105,7 +105,7 @@ func (l *Log) setBounds(start, hw int64) {
 	}
 	l.start = start
 	l.hw = max(l.hw, hw)
-	if !retry.IsReady(l.hwKnown) {
+	if !chans.IsReady(l.hwKnown) {
 		close(l.hwKnown)
 	}
 }
@@ -148,7 +148,7 @@ func (l *Log) watch(ch chan struct{}) (unwatch func()) {
 // notify wakes all watchers. l.mu must be held.
 func (l *Log) notify() {
 	for ch := range l.watchers {
-		retry.Wake(ch)
+		chans.Wake(ch)
 	}
 }
 

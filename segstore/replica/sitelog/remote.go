@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/base/retry"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -310,7 +310,7 @@ func (l *Log) next() (f replica.ReadPartition, leaderEpoch int32) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	f = replica.ReadPartition{Partition: l.id, Offset: l.hw, HighWatermark: l.hw, MaxBytes: max(0, maxPrefetchPerLog-len(l.prefetched))}
-	if !retry.IsReady(l.hwKnown) {
+	if !chans.IsReady(l.hwKnown) {
 		f.HighWatermark = -1
 		f.MaxBytes = 0 // get the bounds immediately
 	}

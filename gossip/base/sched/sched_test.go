@@ -1,4 +1,4 @@
-package retry
+package sched
 
 import (
 	"runtime"

@@ -1,4 +1,5 @@
-package retry
+// Package chans wakes goroutines through channels, and waits on them.
+package chans
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package retry
+package loglimit
 
 import (
 	"bytes"
@@ -10,10 +10,10 @@ import (
 	"time"
 )
 
-func TestLogLimiter(t *testing.T) {
+func TestLogger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
-		c := NewLogLimiter(slog.New(slog.NewTextHandler(&out, nil)))
+		c := New(slog.New(slog.NewTextHandler(&out, nil)))
 		for i := range 100 {
 			c.Warn("it happened", "i", i)
 			c.Warn("something else")
@@ -29,9 +29,9 @@ func TestLogLimiter(t *testing.T) {
 	})
 }
 
-func TestLogLimiterLogsSkippedLinesAtDebug(t *testing.T) {
+func TestLoggerLogsSkippedLinesAtDebug(t *testing.T) {
 	var out bytes.Buffer
-	l := NewLogLimiter(slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelDebug})))
+	l := New(slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelDebug})))
 	l.Log("kind", slog.LevelError, "first")
 	l.Log("kind", slog.LevelError, "second")
 	for _, want := range []string{"level=ERROR msg=first", "level=DEBUG msg=second"} {
@@ -41,8 +41,8 @@ func TestLogLimiterLogsSkippedLinesAtDebug(t *testing.T) {
 	}
 }
 
-func TestLogLimiterIsBounded(t *testing.T) {
-	l := NewLogLimiter(slog.New(slog.DiscardHandler))
+func TestLoggerIsBounded(t *testing.T) {
+	l := New(slog.New(slog.DiscardHandler))
 	for i := range 3 * maxLogKinds {
 		l.Warn(fmt.Sprint("kind ", i))
 	}

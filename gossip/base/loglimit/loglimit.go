@@ -1,4 +1,6 @@
-package retry
+// Package loglimit keeps repeated events, such as those caused by a hostile client, from filling the disk with
+// log lines.
+package loglimit
 
 import (
 	"context"
@@ -12,10 +14,9 @@ const (
 	maxLogKinds = 256         // kinds may contain text from other hosts, so all are forgotten at this count
 )
 
-// LogLimiter keeps repeated events, such as those caused by a hostile client, from filling the disk with log
-// lines. It logs at most one line of each kind per minute, and reports the number of lines suppressed since
+// Logger logs at most one line of each kind per minute, and reports the number of lines suppressed since
 // the previous one in the skipped_since_last attribute. Suppressed lines are logged at debug level.
-type LogLimiter struct {
+type Logger struct {
 	log *slog.Logger
 
 	mu    sync.Mutex
@@ -27,16 +28,16 @@ type logKind struct {
 	skipped int
 }
 
-// NewLogLimiter returns a LogLimiter that writes to log.
-func NewLogLimiter(log *slog.Logger) *LogLimiter {
-	return &LogLimiter{log: log, kinds: map[string]logKind{}}
+// New returns a Logger that writes to log.
+func New(log *slog.Logger) *Logger {
+	return &Logger{log: log, kinds: map[string]logKind{}}
 }
 
 // Warn logs a warning, using msg as its kind.
-func (l *LogLimiter) Warn(msg string, args ...any) { l.Log(msg, slog.LevelWarn, msg, args...) }
+func (l *Logger) Warn(msg string, args ...any) { l.Log(msg, slog.LevelWarn, msg, args...) }
 
 // Log logs a line of the given kind.
-func (l *LogLimiter) Log(kind string, level slog.Level, msg string, args ...any) {
+func (l *Logger) Log(kind string, level slog.Level, msg string, args ...any) {
 	switch skipped, due := l.count(kind); {
 	case !due:
 		level = slog.LevelDebug
@@ -48,7 +49,7 @@ func (l *LogLimiter) Log(kind string, level slog.Level, msg string, args ...any)
 
 // count counts a line and reports whether it is due to be logged. If so, it also returns how many lines were
 // skipped before it.
-func (l *LogLimiter) count(kind string) (skipped int, due bool) {
+func (l *Logger) count(kind string) (skipped int, due bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()

@@ -1,4 +1,5 @@
-package retry
+// Package sched keeps a long computation from delaying other goroutines.
+package sched
 
 import (
 	"runtime"
