@@ -16,6 +16,7 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader"
 )
 
 // rejectedSet holds the dead letters of one partition. In the DLQ's store it is a stream with two logs.
@@ -188,16 +189,8 @@ func singleRecordBatches(values ...[]byte) (all [][]byte, err error) {
 
 // recordAt returns the record at an offset, or nil if it can't be read.
 func recordAt(log drain.Log, offset int64) *batch.Record {
-	b, err := log.Read(offset, nil, 0)
-	if err != nil {
-		return nil
-	}
-	for r, err := range batch.Records(b, batch.MaxDecodedBytes) {
-		if err == nil && r.Offset == offset {
-			return &r
-		}
-	}
-	return nil
+	r, _ := logreader.RecordAt(log, offset)
+	return r
 }
 
 // isSameRecord reports whether two logs have the same record at these offsets.

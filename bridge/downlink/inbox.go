@@ -16,6 +16,7 @@ import (
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader"
 	"cistern/segstore/replica"
 )
 
@@ -41,6 +42,10 @@ type Inbox struct {
 	unreadable sync.Map                        // set of partitions that were offline for the last barrier
 }
 
+// stepBytes is the size limit for a batch of commands and for a single read. An individual record may exceed
+// it.
+const stepBytes = 64 << 10
+
 // errBehind means that this gateway cannot determine the upstream position yet.
 var errBehind = errors.New("this gateway has not caught up with the site's commands")
 
@@ -63,16 +68,17 @@ func (d *Downlink) newInbox() (*Inbox, error) {
 }
 
 // eachOrigin calls f with the origin of each record from the given offset to the end of the stream.
-func (in *Inbox) eachOrigin(from int64, f func(o Origin, offset int64)) (err error) {
-	for from < in.end && err == nil {
-		from, err = scan(in.log, from, func(r *batch.Record) bool {
-			if o, ok := parseOrigin(r); ok && r.Offset < in.end {
-				f(o, r.Offset)
-			}
-			return true
-		})
+func (in *Inbox) eachOrigin(from int64, f func(o Origin, offset int64)) error {
+	reader := logreader.Reader{Log: in.log, Next: from, MaxBytes: stepBytes}
+	for r, gap := range reader.Until(context.Background(), in.end) {
+		if gap != nil { // the ledger reports it
+			continue
+		}
+		if o, ok := parseOrigin(r); ok {
+			f(o, r.Offset)
+		}
 	}
-	return err
+	return reader.Err
 }
 
 // Last returns the origin of the last command from an upstream partition. ok is false if the site has never

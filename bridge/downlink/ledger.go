@@ -24,6 +24,7 @@ import (
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader"
 	"cistern/segstore/table"
 )
 
@@ -262,11 +263,7 @@ func (l *ledger) step(ctx context.Context) error {
 			l.deleteNotices(n.keys)
 		}
 	}
-	next, err := scan(l.log, l.Next, l.register)
-	if next != l.Next {
-		l.Next = next
-		l.changed = true
-	}
+	err := l.registerNext()
 	l.moveToHistory()
 	l.evict(l.history.trim())
 	return err
@@ -639,6 +636,24 @@ func (l *ledger) survivingEnd(ctx context.Context) int64 {
 		return l.Next
 	}
 	return known + int64(sort.Search(int(l.Next-known), func(i int) bool { return replicated.EndsBefore(ctx, known+int64(i)+1) }))
+}
+
+// registerNext registers the new commands of one read, or as many as there is space for.
+func (l *ledger) registerNext() error {
+	if l.Next >= l.log.HighWatermark() {
+		return nil
+	}
+	reader := logreader.Reader{Log: l.log, Next: l.Next, MaxBytes: stepBytes}
+	for r, gap := range reader.Step() {
+		if gap != nil {
+			l.reportGap(fmt.Sprintf("the site lost %s before it could deliver them: %v", human.Plural(gap.To-gap.From, "command"), gap.Cause))
+		} else if !l.register(r) {
+			break
+		}
+	}
+	l.changed = l.changed || reader.Next != l.Next
+	l.Next = reader.Next
+	return reader.Err
 }
 
 // register creates the entry for a record in the commands stream. It returns false if the record must be retried

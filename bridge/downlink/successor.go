@@ -7,6 +7,7 @@ import (
 	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader"
 )
 
 // When the disk fills up, the store retains a pending command but not the local messages that follow it. A
@@ -122,13 +123,13 @@ func (s *search) read(ctx context.Context, d *Downlink, p metadata.PartitionID) 
 		return
 	}
 	end := log.HighWatermark()
-	s.from[p] = max(s.from[p], end-maxSearchBack)
-	for s.from[p] < end && err == nil && ctx.Err() == nil {
-		s.from[p], err = scan(log, s.from[p], func(r *batch.Record) bool {
+	reader := logreader.Reader{Log: log, Next: max(s.from[p], end-maxSearchBack), MaxBytes: stepBytes}
+	for r, gap := range reader.Until(ctx, end) {
+		if gap == nil { // a record that is gone reaches no device, so it can't overtake a command
 			s.visit(p, r)
-			return true
-		})
+		}
 	}
+	s.from[p] = reader.Next
 }
 
 // visit makes a record the successor of the commands that precede it on its topic. QoS 0 messages are
@@ -159,5 +160,5 @@ func (s *search) visit(p metadata.PartitionID, r *batch.Record) {
 func (t searchTarget) isReplacedBy(p metadata.PartitionID, r *batch.Record) bool {
 	barrier, ok := t.barrier.In(p)
 	isNewer := ok && barrier <= r.Offset
-	return isNewer && record.IsRetained(r) && !record.IsCopy(r)
+	return isNewer && r.IsRetained() && !record.IsCopy(r)
 }

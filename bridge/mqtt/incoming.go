@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"cmp"
 	"context"
 	"hash/crc32"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader"
 )
 
 // A QoS 2 message is stored exactly once, even if its gateway fails before sending the PUBREC and the client
@@ -174,45 +176,21 @@ func contentChecksum(topic, payload []byte) uint32 {
 
 const scanBytes = 64 << 10 // read size; a batch may be larger
 
-// scan calls visit for each committed record of a partition, starting at offset from.
+// scan calls visit for each committed record of a partition, starting at offset from. It continues after lost
+// records, and then returns their cause, since the message that is searched for may have been among them.
 func (s *Server) scan(ctx context.Context, p metadata.PartitionID, from int64, visit func(*batch.Record)) error {
 	log, err := s.config.Logs(p)
 	if err != nil {
 		return err
 	}
-	var buf []byte
-	for next := max(from, log.StartOffset()); next < log.HighWatermark(); {
-		if err := ctx.Err(); err != nil {
-			return err
-		}
-		if buf, err = log.Read(next, buf[:0], scanBytes); err != nil {
-			return err
-		}
-		if next, err = visitBatches(buf, next, visit); err != nil {
-			return err
+	var lost error
+	reader := logreader.Reader{Log: log, Next: max(from, log.StartOffset()), MaxBytes: scanBytes}
+	for r, gap := range reader.Until(ctx, log.HighWatermark()) {
+		if gap == nil {
+			visit(r)
+		} else {
+			lost = gap.Cause
 		}
 	}
-	return nil
-}
-
-// visitBatches calls visit for each record at or after offset next. It returns the offset after the last
-// record.
-func visitBatches(batches []byte, next int64, visit func(*batch.Record)) (int64, error) {
-	for len(batches) > 0 {
-		header, one, rest, err := batch.Cut(batches)
-		if err != nil {
-			return next, err
-		}
-		for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
-			if err != nil {
-				return next, err
-			}
-			if r.Offset >= next {
-				visit(&r)
-			}
-		}
-		next = header.NextOffset()
-		batches = rest
-	}
-	return next, nil
+	return cmp.Or(reader.Err, lost)
 }

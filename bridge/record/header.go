@@ -16,12 +16,12 @@ import (
 
 // Headers that Mapper sets. A header is omitted if it has its default value.
 const (
-	HeaderQoS             = "mqtt.qos"    // when not 1
-	HeaderRetain          = "mqtt.retain" // "1" when set
-	headerDup             = "mqtt.dup"    // "1" when set
-	HeaderTopic           = "mqtt.topic"  // may be omitted if the key is the topic
-	HeaderClient          = "mqtt.client" // for No Local, QoS 2 and rejected messages; see also Route.AddsClient
-	headerID              = "mqtt.id"     // packet ID and sequence number of a QoS 2 message; see Numbered
+	HeaderQoS             = "mqtt.qos"         // when not 1
+	HeaderRetain          = batch.HeaderRetain // "1" when set
+	headerDup             = "mqtt.dup"         // "1" when set
+	HeaderTopic           = "mqtt.topic"       // may be omitted if the key is the topic
+	HeaderClient          = "mqtt.client"      // for No Local, QoS 2 and rejected messages; see also Route.AddsClient
+	headerID              = "mqtt.id"          // packet ID and sequence number of a QoS 2 message; see Numbered
 	headerPayloadFormat   = "mqtt.payload-format"
 	headerResponseTopic   = "mqtt.response-topic"
 	headerCorrelationData = "mqtt.correlation-data"
@@ -110,9 +110,6 @@ func isText(b []byte) bool { return utf8.Valid(b) && bytes.IndexByte(b, 0) < 0 }
 func IsFromMQTT(r *batch.Record) bool {
 	return header(r, HeaderTopic) != nil || header(r, HeaderSite) != nil
 }
-
-// IsRetained reports whether a record was published with the retain flag.
-func IsRetained(r *batch.Record) bool { return header(r, HeaderRetain) != nil }
 
 // IsCopy reports whether a record was replayed. Such a record repeats a past message, so it must
 // not reach subscribers or change a retained message, or a device might execute an old command.

@@ -25,8 +25,9 @@ type Builder struct {
 	base    int64 // timestamp of the first record; the others are stored relative to it
 	max     int64 // largest timestamp
 
-	clockUnset bool
-	level      int // gzip compression level
+	clockUnset   bool
+	noneRetained bool
+	level        int // gzip compression level
 }
 
 // NewBuilder returns a Builder that compresses with codec.
@@ -41,6 +42,10 @@ func (b *Builder) Size() int { return HeaderLen + len(b.records) }
 
 // MarkClockUnset sets the Header.ClockUnset bit until the next Reset.
 func (b *Builder) MarkClockUnset() { b.clockUnset = true }
+
+// MarkNoneRetained sets the Header.NoneRetained bit until the next Reset, provided that the batch is compressed.
+// An uncompressed one is cheap to search.
+func (b *Builder) MarkNoneRetained() { b.noneRetained = true }
 
 // SingleRecordSize returns the uncompressed size of a batch that contains only r. It may overestimate by a few
 // bytes.
@@ -98,6 +103,9 @@ func (b *Builder) AppendTo(dst []byte, p Producer) ([]byte, error) {
 	} else {
 		out = append(out, b.records...)
 	}
+	if shorter && b.noneRetained {
+		attributes |= attrNoneRetained
+	}
 	if b.clockUnset {
 		attributes |= attrClockUnset
 	}
@@ -127,4 +135,5 @@ func (b *Builder) Reset() {
 	b.base = 0
 	b.max = 0
 	b.clockUnset = false
+	b.noneRetained = false
 }

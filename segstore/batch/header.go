@@ -38,6 +38,7 @@ const (
 	attrLogAppendTime = 1 << 3
 	attrTransactional = 1 << 4
 	attrControl       = 1 << 5
+	attrNoneRetained  = 1 << 14  // specific to Cistern; see Header.NoneRetained
 	attrClockUnset    = -1 << 15 // specific to Cistern; see Header.ClockUnset
 )
 
@@ -87,6 +88,11 @@ func (h Header) Control() bool { return h.Attributes&attrControl != 0 }
 // each of them has a HeaderClock header. Kafka does not use this bit, and Rewrite clears it before a batch
 // leaves the site.
 func (h Header) ClockUnset() bool { return h.Attributes&attrClockUnset != 0 }
+
+// NoneRetained reports whether the batch is known to have no record with a HeaderRetain header, which saves the
+// index of retained messages from decompressing it. A batch without the bit may or may not have one. Kafka does
+// not use this bit, and Rewrite clears it before a batch leaves the site.
+func (h Header) NoneRetained() bool { return h.Attributes&attrNoneRetained != 0 }
 
 // CheckProduced returns [ErrMalformed] if the batch cannot have come from a producer. It makes the same
 // checks as a Kafka broker: the batch must have records, their offsets must have no gaps, and it must not be

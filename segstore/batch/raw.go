@@ -26,7 +26,8 @@ func (r *Raw) Header(name string) (value []byte, ok bool) {
 	in := input{b: r.payload[r.headersAt:]}
 	for range r.headers {
 		key := in.bytes(in.varint32())
-		if value = in.nullable(); string(key) == name {
+		value = in.nullable()
+		if string(key) == name {
 			return value, true
 		}
 	}

@@ -3,7 +3,16 @@ package batch
 import (
 	"encoding/binary"
 	"math/bits"
+	"slices"
 )
+
+// HeaderRetain marks a record that was published with MQTT's retain flag; see [Header.NoneRetained].
+const HeaderRetain = "mqtt.retain"
+
+// IsRetained reports whether r has a HeaderRetain.
+func (r *Record) IsRetained() bool {
+	return slices.ContainsFunc(r.Headers, func(h RecordHeader) bool { return h.Key == HeaderRetain && h.Value != nil })
+}
 
 // maxOverhead is the largest possible size of a record apart from its payload: the length, the attributes and
 // the two deltas. Using it makes a record's size limit independent of its position in the batch.

@@ -16,8 +16,8 @@ type Rewrite struct {
 	BaseTimestamp *int64
 	MaxTimestamp  *int64
 
-	// KeepClockUnset preserves the Header.ClockUnset bit. It is for batches that stay within the site.
-	KeepClockUnset bool
+	// These preserve the bits Header.ClockUnset and Header.NoneRetained, for batches that stay within the site.
+	KeepClockUnset, KeepNoneRetained bool
 }
 
 // AppendHeader appends the rewritten header of b, which must be exactly one whole batch. To send the batch
@@ -67,6 +67,9 @@ func (r Rewrite) attributes(a int16) int16 {
 	a &^= attrLogAppendTime | attrTransactional
 	if !r.KeepClockUnset {
 		a &^= attrClockUnset
+	}
+	if !r.KeepNoneRetained {
+		a &^= attrNoneRetained
 	}
 	return a
 }

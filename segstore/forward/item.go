@@ -49,7 +49,7 @@ type Attempt struct {
 // still detected.
 func (it *Item) setProducer(p batch.Producer) error {
 	var buf [batch.HeaderLen]byte
-	r := batch.Rewrite{LeaderEpoch: -1, Producer: p, KeepClockUnset: true}
+	r := batch.Rewrite{LeaderEpoch: -1, Producer: p, KeepClockUnset: true, KeepNoneRetained: true}
 	if it.afterGap {
 		r.LeaderEpoch = replica.AfterGap
 	}

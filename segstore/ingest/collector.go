@@ -58,6 +58,7 @@ type pendingBatch struct {
 	builder       *batch.Builder
 	codec         metadata.Codec // the stream's codec
 	hasWindow     bool           // its commit window is nonzero
+	hasRetained   bool           // some record has batch.HeaderRetain
 	clock         clockMark      // clock of the first record
 	producer      batch.Producer // identifies the clock if it is unset; see clocks
 	acks          metadata.Acks
@@ -129,6 +130,7 @@ func (c *collector) append(ctx context.Context, from Sender, p *partition, r *ba
 	}
 	b := p.open
 	b.waiters = append(b.waiters, waiter{completion, seq})
+	b.hasRetained = b.hasRetained || r.IsRetained()
 	if drawn != nil {
 		b.draws = append(b.draws, drawn)
 		c.overdraft.add(1, drawn)
@@ -276,6 +278,7 @@ func (c *collector) release(b *pendingBatch) {
 	b.waiters = b.waiters[:0]
 	b.draws = nil
 	b.bytes = 0
+	b.hasRetained = false
 	if cap(b.waiters) > maxReusedWaiters {
 		b.waiters = nil
 	}

@@ -60,6 +60,9 @@ func gzipLevel(g *group) int {
 // encode sets either s.Data or s.Err, and returns the size of the data.
 func (c *collector) encode(s *sentBatch, b *pendingBatch, codec metadata.Codec, level int) int {
 	b.builder.SetCodec(codec, level)
+	if !b.hasRetained {
+		b.builder.MarkNoneRetained()
+	}
 	if s.Data, s.Err = b.builder.AppendTo(s.Data[:0], b.producer); s.Err != nil {
 		c.acc.cfg.Logger.Error("failed to build a batch", "partition", b.partition.id, "error", s.Err)
 	}

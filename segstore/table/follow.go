@@ -16,6 +16,7 @@ import (
 	"cistern/gossip/base/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader"
 	"cistern/segstore/replica/repair"
 )
 
@@ -165,23 +166,19 @@ func (t *Table) follow() bool {
 	if truncations := log.Truncations(); log != v.log || truncations != v.truncations || v.next < log.StartOffset() {
 		v = t.newValues(log, truncations, log.StartOffset())
 	}
-	var buf []byte
+	reader := logreader.Reader{Log: log, MaxBytes: readBytes}
 	for v.next < log.HighWatermark() {
-		var err error
-		if buf, err = log.Read(v.next, buf[:0], readBytes); err != nil {
-			after := t.skipLost(v, err)
-			if after == nil {
-				t.loading = v
-				return false
-			}
-			v = after
-			continue
+		reader.Next = v.next
+		gap := t.read(v, &reader)
+		after := v
+		if gap != nil {
+			after = t.skipLost(v, gap)
 		}
-		t.syncHighWatermark()
-		if err := t.read(v, buf); err != nil {
-			t.c.Logger.Error("the log of a table can't be read", incident.StateLost.Attr(), "table", t.c.Name, "offset", v.next, "error", err)
+		if after == nil || reader.Err != nil {
+			t.loading = v
 			return false
 		}
+		v = after
 	}
 	if v != t.values {
 		t.mu.Lock()
@@ -217,12 +214,11 @@ func (t *Table) notifyChange() {
 // skipLost skips records that the disk has lost and no other replica has, and returns the values with which
 // reading continues. If another replica may have the records, it fetches them and returns nil, leaving them for
 // the next call to follow.
-func (t *Table) skipLost(v *values, err error) *values {
-	lost, ok := errors.AsType[*segstore.CorruptError](err)
-	if !ok {
+func (t *Table) skipLost(v *values, gap *logreader.Gap) *values {
+	if errors.Is(gap.Cause, logreader.ErrDeleted) { // later records have their values, and follow starts over
 		return nil
 	}
-	if t.c.Replicas != nil {
+	if lost, ok := errors.AsType[*segstore.CorruptError](gap.Cause); ok && t.c.Replicas != nil {
 		repairer := t.c.Replicas.Repairer()
 		if repairer.Repair(t.id, lost.FirstOffset, lost.LastOffset) != repair.Unrecoverable {
 			return nil
@@ -233,33 +229,29 @@ func (t *Table) skipLost(v *values, err error) *values {
 		}
 	}
 	t.c.Logger.Error("values of a table may be lost or stale: the disk lost records that no other gateway has", incident.StateLost.Attr(),
-		"table", t.c.Name, "first", lost.FirstOffset, "last", lost.LastOffset)
+		"table", t.c.Name, "first", gap.From, "last", gap.To-1, "error", gap.Cause)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	v.next = lost.LastOffset + 1
+	v.next = gap.To
 	return v
 }
 
-// read applies the records in a sequence of whole batches.
-func (t *Table) read(v *values, b []byte) error {
+// read applies the records of one read, up to the first gap, which it returns. It takes the lock once, so that
+// nobody sees a part of a batch.
+func (t *Table) read(v *values, reader *logreader.Reader) *logreader.Gap {
+	records := reader.Step()
+	t.syncHighWatermark() // after the read, so that it covers these records
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	defer t.notifyChange()
-	for len(b) > 0 {
-		h, encoded, rest, err := batch.Cut(b)
-		if err != nil {
-			return err
+	defer func() { v.next = reader.Next }()
+	for r, gap := range records {
+		if gap != nil {
+			return gap
 		}
-		for r, err := range batch.Records(encoded, batch.MaxDecodedBytes) {
-			if err != nil {
-				return err
-			}
-			if r.Offset >= v.next && v.set(&r) && v == t.values {
-				t.notify(string(r.Key))
-			}
+		if v.set(r) && v == t.values {
+			t.notify(string(r.Key))
 		}
-		v.next = h.NextOffset()
-		b = rest
 	}
 	return nil
 }

@@ -2,6 +2,7 @@ package tail
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,8 +10,8 @@ import (
 
 	"cistern/bridge/record"
 	"cistern/gossip/metadata"
-	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader"
 )
 
 // A log can only be read forward, so Backward reads it in chunks, starting with the last one. It adapts the
@@ -51,8 +52,7 @@ type Backward struct {
 	logs    []*backwardLog
 	total   int64 // the number of records in the ranges
 	skipped error
-	batches []byte // reused for reads
-	decoded []byte // reused for decompression
+	reader  logreader.Reader // shared by the partitions, for its buffers
 }
 
 // backwardLog is the state of Backward in one partition.
@@ -207,60 +207,34 @@ func (b *Backward) readChunk(ctx context.Context, l *backwardLog) error {
 	return nil
 }
 
-// readBatches makes one read for a chunk, and advances c.next.
-func (b *Backward) readBatches(l *backwardLog, c *chunk) (err error) {
+// readBatches makes one read for a chunk, adds its matches, and advances c.next. It stops early if the chunk is
+// overfull.
+func (b *Backward) readBatches(l *backwardLog, c *chunk) error {
 	const typicalBatchBytes = 512 // of a single reading
-	wanted := int(min((c.end-c.next)*typicalBatchBytes, maxReadBytes))
-	b.batches, err = l.read(c.next, b.batches[:0], wanted)
-	lost, isLost := errors.AsType[*segstore.CorruptError](err)
-	switch {
-	case isLost:
-		c.next = max(c.next, lost.LastOffset) + 1
-		return nil
-	case errors.Is(err, segstore.ErrOffsetOutOfRange) && c.next < l.Log.StartOffset():
-		c.next = l.Log.StartOffset()
-		return nil
-	case err != nil:
-		return err
-	case len(b.batches) == 0:
-		return fmt.Errorf("offset %d is not available", c.next)
-	}
-	for rest := b.batches; len(rest) > 0 && c.next < c.end && !c.isOverfull(); {
-		h, one, after, err := batch.Cut(rest)
-		if err == nil {
-			err = b.addBatch(l, c, &h, one)
+	reader := &b.reader
+	reader.Log = l.paced()
+	reader.Next = c.next
+	reader.MaxBytes = int(min((c.end-c.next)*typicalBatchBytes, maxReadBytes))
+	reader.Select = func(stored *logreader.Batch) bool {
+		if reader.Next >= c.end {
+			return false
 		}
-		if err != nil {
-			return err
+		c.time = cmp.Or(c.time, stored.MaxTimestamp)
+		c.readBytes += len(stored.Encoded)
+		return stored.Codec() != metadata.CodecNone || bytes.Contains(stored.Encoded, b.Contains)
+	}
+	for r, gap := range reader.Step() {
+		isOverfull := c.load() > 1 && reader.Next > c.first // a chunk can't be smaller than one record
+		if isOverfull || reader.Next >= c.end {
+			break
 		}
-		rest = after
-	}
-	return nil
-}
-
-// addBatch adds a batch's matches to a chunk, and advances c.next. It stops early if the chunk is overfull.
-func (b *Backward) addBatch(l *backwardLog, c *chunk, h *batch.Header, encoded []byte) error {
-	if c.next == c.first {
-		c.time = h.MaxTimestamp
-	}
-	if h.Codec() != metadata.CodecNone || bytes.Contains(encoded, b.Contains) {
-		for r, err := range batch.RecordsIn(&b.decoded, encoded, batch.MaxDecodedBytes) {
-			if err != nil {
-				return err
-			}
-			if r.Offset < c.next || r.Offset >= c.end || !b.Match(&r) {
-				continue
-			}
-			m := Message{Partition: l.Partition, Offset: r.Offset, Time: r.Timestamp, Topic: record.TopicOf(&r),
-				Value: bytes.Clone(r.Value[:min(len(r.Value), b.ValueBytes)]), Size: len(r.Value), Retain: record.IsRetained(&r)}
+		if gap == nil && b.Match(r) {
+			m := Message{Partition: l.Partition, Offset: r.Offset, Time: r.Timestamp, Topic: record.TopicOf(r),
+				Value: bytes.Clone(r.Value[:min(len(r.Value), b.ValueBytes)]), Size: len(r.Value), Retain: r.IsRetained()}
 			c.found = append(c.found, m)
 			c.foundBytes += messageOverhead + len(m.Topic) + len(m.Value)
-			if c.next = r.Offset + 1; c.isOverfull() {
-				return nil
-			}
 		}
 	}
-	c.next = max(c.next, h.NextOffset())
-	c.readBytes += len(encoded)
-	return nil
+	c.next = reader.Next
+	return reader.Err
 }

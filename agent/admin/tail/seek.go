@@ -1,11 +1,12 @@
 package tail
 
 import (
+	"context"
 	"time"
 
 	"cistern/gossip/metadata"
 	"cistern/segstore"
-	"cistern/segstore/batch"
+	"cistern/segstore/logreader"
 	"cistern/segstore/replica/sitelog"
 )
 
@@ -28,9 +29,7 @@ func (r *Range) SkipBefore(t time.Time) {
 		offset, isIndexed = log.OffsetForTime(r.Next, t.UnixMilli())
 	}
 	if !isIndexed {
-		offset = r.search(func(h *batch.Header) bool {
-			return h == nil || h.ClockUnset() || h.MaxTimestamp >= t.Add(-disorder).UnixMilli()
-		})
+		offset, _ = r.search(func(b *logreader.Batch) bool { return b.ClockUnset() || b.MaxTimestamp >= t.Add(-disorder).UnixMilli() })
 	}
 	r.Next = min(max(r.Next, offset), r.End)
 }
@@ -38,7 +37,9 @@ func (r *Range) SkipBefore(t time.Time) {
 // SkipAfter moves End before records that are newer than t. Some newer ones may remain. It relies on the
 // order of the timestamps.
 func (r *Range) SkipAfter(t time.Time) {
-	r.End = r.search(func(h *batch.Header) bool { return h != nil && h.BaseTimestamp > t.Add(disorder).UnixMilli() })
+	if end, err := r.search(func(b *logreader.Batch) bool { return b.BaseTimestamp > t.Add(disorder).UnixMilli() }); err == nil {
+		r.End = end
+	}
 }
 
 // moment is a point in time, with the site's metadata as this gateway knew it then.
@@ -57,35 +58,15 @@ func (r *Range) firstAfter(m moment) int64 {
 		return r.Next
 	}
 	then := time.Now().Add(-time.Since(m.time)).UnixMilli() // the clock may have been set since
-	return r.search(func(h *batch.Header) bool {
-		if h == nil || h.MaxTimestamp >= then {
-			return true
-		}
-		return state != nil && h.LeaderEpoch > state.LeaderEpoch
+	offset, _ := r.search(func(b *logreader.Batch) bool {
+		isLaterEpoch := state != nil && b.LeaderEpoch > state.LeaderEpoch
+		return isLaterEpoch || b.MaxTimestamp >= then
 	})
+	return offset
 }
 
 // search returns the offset of the first batch in the range for which isLate is true, or End, by binary
-// search. isLate gets nil for a batch that can't be read.
-func (r *Range) search(isLate func(*batch.Header) bool) int64 {
-	low, high := r.Next, r.End
-	for low < high {
-		middle := low + (high-low)/2
-		first := middle
-		next := middle + 1
-		var header *batch.Header
-		if b, err := r.read(middle, nil, 1); err == nil {
-			if h, err := batch.ParseHeader(b); err == nil {
-				header = &h
-				first = min(h.BaseOffset, first)
-				next = max(h.NextOffset(), next)
-			}
-		}
-		if isLate(header) {
-			high = max(first, low)
-		} else {
-			low = min(next, high)
-		}
-	}
-	return low
+// search. After an error, the offset is too low.
+func (r *Range) search(isLate func(*logreader.Batch) bool) (int64, error) {
+	return logreader.Search{Log: r.paced(), IsLate: isLate}.First(context.Background(), r.Next, r.End)
 }

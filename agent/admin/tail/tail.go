@@ -19,6 +19,7 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader"
 )
 
 // A tail buffers the next batches of each partition, and divides readBytesTotal among the partitions.
@@ -63,12 +64,18 @@ type Range struct {
 	large     bool   // the next batch is too large to buffer; only its time is kept
 }
 
-// read is like Log.Read, but always gives commits priority on the disk. A site's logs do so themselves.
-func (r *Range) read(offset int64, buf []byte, maxBytes int) ([]byte, error) {
+// paced returns the log such that its reads give commits priority on the disk. A site's logs do so themselves.
+func (r *Range) paced() logreader.Log {
 	if own, ok := r.Log.(*segstore.Log); ok {
-		return own.ReadPaced(offset, buf, maxBytes)
+		return pacedLog{own}
 	}
-	return r.Log.Read(offset, buf, maxBytes)
+	return r.Log
+}
+
+type pacedLog struct{ *segstore.Log }
+
+func (l pacedLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, error) {
+	return l.ReadPaced(offset, buf, maxBytes)
 }
 
 // Emit emits the records of the range that match an MQTT topic filter.
@@ -451,22 +458,17 @@ func (t *tail) readBytes() int {
 // deleted by retention or lost on disk.
 func (t *tail) read(l *Range) error {
 	for len(l.batches) == 0 && !l.large && l.Next < l.passEnd {
-		before := l.Next
-		buf, err := l.read(l.Next, nil, t.readBytes())
-		var lost *segstore.CorruptError
+		batches, gap, err := logreader.Read(l.paced(), l.Next, nil, t.readBytes())
+		willRetry := l.End < 0 && l.isSiteLog() // in the next pass
 		switch {
-		case errors.Is(err, segstore.ErrOffsetOutOfRange):
-			l.Next = max(l.Next, l.Log.StartOffset())
-		case errors.As(err, &lost):
-			l.Next = lost.LastOffset + 1
-		case err != nil && l.End < 0 && l.isSiteLog(): // the next pass tries again
-		case err != nil:
-			return err
-		case len(buf) > 0:
-			return l.setBatches(buf)
-		}
-		if l.Next == before {
+		case gap != nil:
+			l.Next = gap.To
+		case err == nil:
+			return l.setBatches(batches)
+		case willRetry, errors.Is(err, logreader.ErrNoRecords):
 			l.passEnd = l.Next
+		default:
+			return err
 		}
 	}
 	return nil

@@ -2,7 +2,6 @@ package mqttsink
 
 import (
 	"context"
-	"errors"
 	"iter"
 	"math"
 	"slices"
@@ -17,8 +16,8 @@ import (
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader"
 )
 
 const (
@@ -30,12 +29,11 @@ const (
 
 // Log provides the committed records of a partition. *sitelog.Log implements it and documents the methods.
 type Log interface {
-	StartOffset() int64
+	logreader.Log
 	HighWatermark() int64
 	EndOffset() int64
 	EndOffsetForEpoch(epoch int32) (last int32, end int64, ok bool)
 	EndsBefore(ctx context.Context, offset int64) bool
-	Read(offset int64, buf []byte, maxBytes int) ([]byte, error)
 	Watch() (moved <-chan struct{}, cancel func())
 }
 
@@ -216,51 +214,33 @@ func (r *logReader) read(ctx context.Context, from int64, yield func(*queuedReco
 	case <-ctx.Done():
 		return from, false
 	}
-	skipTo := func(end int64, cause error) (int64, bool) {
-		r.reportGap(from, end, cause)
-		r.update(func(at *Position) { at.Epoch = -1 })
-		return end, yield(&queuedRecord{Record: batch.Record{Offset: end - 1}})
-	}
-	rest, err := r.log.Read(from, nil, maxBatchBytes)
-	if lost, ok := errors.AsType[*segstore.CorruptError](err); ok {
-		return skipTo(max(from, lost.LastOffset)+1, err)
-	}
-	if len(rest) == 0 {
-		if start := r.log.StartOffset(); start > from {
-			return skipTo(start, errDeleted)
+	reader := logreader.Reader{Log: r.log, Next: from, MaxBytes: maxBatchBytes, Select: r.noteEpoch}
+	for stored, gap := range reader.Step() {
+		if gap != nil {
+			r.reportGap(gap)
+			r.update(func(at *Position) { at.Epoch = -1 })
+			stored = &batch.Record{Offset: gap.To - 1}
 		}
-		r.setFailure(err)
-		return from, false
+		if !yield(&queuedRecord{Record: *stored}) {
+			return reader.Next, false
+		}
 	}
-	for len(rest) > 0 {
-		var h batch.Header
-		var one []byte
-		if h, one, rest, err = batch.Cut(rest); err == nil {
-			_, err = batch.Verify(one)
-		}
-		if err != nil {
-			return skipTo(from+1, err) // the header can't be trusted
-		}
-		r.update(func(at *Position) { at.Epoch = h.LeaderEpoch })
-		for decoded, err := range batch.Records(one, batch.MaxDecodedBytes) {
-			if err != nil {
-				return skipTo(h.NextOffset(), err)
-			}
-			if decoded.Offset >= from && !yield(&queuedRecord{Record: decoded}) {
-				return from, false
-			}
-		}
-		from = h.NextOffset()
+	if reader.Err != nil {
+		r.setFailure(reader.Err)
 	}
-	return from, true
+	return reader.Next, reader.Err == nil
 }
 
-var errDeleted = errors.New("retention or a full disk has deleted them")
+// noteEpoch keeps the leader epoch of the batch that is being read, for divergesAt. It selects every batch.
+func (r *logReader) noteEpoch(b *logreader.Batch) bool {
+	r.update(func(at *Position) { at.Epoch = b.LeaderEpoch })
+	return true
+}
 
-// reportGap reports that the records in [from, to) are gone, unless the bridge would not have sent them anyway.
-func (r *logReader) reportGap(from, to int64, cause error) {
+// reportGap reports records that are gone, unless the bridge would not have sent them anyway.
+func (r *logReader) reportGap(gap *logreader.Gap) {
 	b := r.bridge
-	from, to = max(from, r.counted), min(to, r.unrelatedFrom)
+	from, to := max(gap.From, r.counted), min(gap.To, r.unrelatedFrom)
 	if !slices.ContainsFunc(b.cfg.Topics.Outbound(), func(rule topicmap.Rule) bool { return b.queues(byte(rule.QoS)) }) {
 		_, outageEnd := r.progress()
 		from = max(from, outageEnd)
@@ -270,7 +250,7 @@ func (r *logReader) reportGap(from, to int64, cause error) {
 	}
 	r.counted = to
 	total := b.missed.Add(to - from)
-	b.losses.Warn("a bridge has a gap: records were gone before it could read them", incident.MessagesMissed.Attr(), "at_least", total, "reason", cause)
+	b.losses.Warn("a bridge has a gap: records were gone before it could read them", incident.MessagesMissed.Attr(), "at_least", total, "reason", gap.Cause)
 }
 
 // message returns the message in a record, or nil if it is not to be sent.
@@ -316,7 +296,8 @@ func (r *logReader) packetFor(ctx context.Context, c *conn, rec *batch.Record, f
 		return nil, nil
 	}
 	p, topic := r.bridge.packetFor(c, m)
-	if f.topic = topic; p == nil {
+	f.topic = topic
+	if p == nil {
 		return nil, errNoRemoteTopic
 	}
 	var hasWaited bool

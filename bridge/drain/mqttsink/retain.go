@@ -86,7 +86,7 @@ func (r *retainSupport) shouldTryWithout(f *inflightMsg) bool {
 // called just before the message is written.
 func (p *publisher) shouldRetain(r *queuedRecord, f *inflightMsg) bool {
 	s := p.conn.sink
-	if !record.IsRetained(&r.Record) || record.IsCopy(&r.Record) || !p.conn.mayRetain(time.Now()) {
+	if !r.IsRetained() || record.IsCopy(&r.Record) || !p.conn.mayRetain(time.Now()) {
 		return false
 	}
 	local := record.TopicOf(&r.Record)

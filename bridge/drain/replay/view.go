@@ -17,6 +17,7 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader"
 )
 
 const (
@@ -41,7 +42,7 @@ type reader struct {
 
 	mu      sync.Mutex
 	headers [2]batch.RecordHeader // see writer.headersFor
-	buf     []byte
+	stored  logreader.Reader      // for its buffer
 	records batch.RawReader
 	builder batch.Builder
 }
@@ -80,10 +81,7 @@ type gapError struct {
 
 func (e *gapError) Error() string { return e.err.Error() }
 
-var (
-	errDeleted   = errors.New("retention deleted them during the replay")
-	errTruncated = errors.New("the log was truncated during the replay")
-)
+var errTruncated = errors.New("the log was truncated during the replay")
 
 // visitor is called with a record and the header of its batch. It returns false to stop the walk.
 type visitor func(*batch.Raw, *batch.Header) bool
@@ -104,42 +102,28 @@ func (v *view) step(from, to int64, visit visitor) (next int64, err error) {
 	if err := v.ctx.Err(); err != nil {
 		return from, err
 	}
-	v.buf, err = v.Log.Read(from, v.buf[:0], drain.ChunkBytes)
-	if err != nil || len(v.buf) == 0 {
-		return from, v.readError(from, to, err)
-	}
+	v.stored.Log = v.Log
+	v.stored.Next = from
+	v.stored.MaxBytes = drain.ChunkBytes
 	var y sched.Yielder
-	for rest := v.buf; len(rest) > 0 && from < to; {
+	for b, gap := range v.stored.Batches() {
 		y.Yield()
-		var h batch.Header
-		var b []byte
-		if h, b, rest, err = batch.Cut(rest); err != nil {
-			return from, &gapError{from + 1, err}
+		if gap != nil {
+			return from, &gapError{min(gap.To, to), gap.Cause}
 		}
-		more, err := v.visitBatch(b, drain.Range{From: from, To: to}, visit)
+		more, err := v.visitBatch(b.Encoded, drain.Range{From: from, To: to}, visit)
 		if err != nil {
-			return from, &gapError{min(max(from+1, h.NextOffset()), to), err}
+			return from, &gapError{min(max(from+1, b.NextOffset()), to), err}
 		}
-		if !more {
+		if !more || b.NextOffset() >= to {
 			return to, nil
 		}
-		from = h.NextOffset()
+		from = b.NextOffset()
 	}
-	return from, nil
-}
-
-// readError explains why a read at offset from returned no records. err is the error from the read, if any.
-func (v *view) readError(from, to int64, err error) error {
-	if lost, ok := errors.AsType[*segstore.CorruptError](err); ok {
-		return &gapError{min(max(from, lost.LastOffset)+1, to), err}
+	if errors.Is(v.stored.Err, logreader.ErrNoRecords) { // the search has seen these records in this replica
+		return from, &gapError{to, errTruncated}
 	}
-	if start := v.Log.StartOffset(); start > from {
-		return &gapError{min(start, to), errDeleted}
-	}
-	if err == nil || errors.Is(err, segstore.ErrOffsetOutOfRange) {
-		return &gapError{to, errTruncated}
-	}
-	return err
+	return from, v.stored.Err
 }
 
 // visitBatch visits the records of a stored batch whose offsets are in the given range. An error means that

@@ -299,7 +299,7 @@ func (f *fetch) readNext(ctx context.Context, p *partitionResult) bool {
 func (f *fetch) convert(p *partitionResult, from, space int) bool {
 	first := p.next
 	batches := f.records[from:]
-	p.next = f.server.fixTimestamps(batches, first)
+	p.next = f.server.fixHeaders(batches, first)
 	switch {
 	case f.version < fetchBatchVersion:
 		set, next, err := messageSet(batches, first, space)
@@ -321,19 +321,23 @@ func (r *partitionResult) fail(err *kerr.Error) {
 	r.log = nil
 }
 
-// fixTimestamps fixes the timestamps of records that were stored before the clock was set, just as the drain does.
+// fixHeaders prepares stored batches for a client, just as the drain does for the upstream. It fixes the timestamps
+// of records that were stored before the clock was set, and clears the attribute that only the site knows.
 // It returns the offset that follows the batches.
-func (s *Server) fixTimestamps(batches []byte, next int64) int64 {
+func (s *Server) fixHeaders(batches []byte, next int64) int64 {
+	s.cfg.Shaper.Correct(batches)
 	for len(batches) > 0 {
-		h, err := batch.ParseHeader(batches)
-		if err != nil || h.Size() > len(batches) {
+		h, one, rest, err := batch.Cut(batches)
+		if err != nil {
 			break // the client will notice
 		}
-		if h.ClockUnset() {
-			s.cfg.Shaper.Correct(batches[:h.Size()])
+		if h.NoneRetained() {
+			plain := batch.Rewrite{BaseOffset: h.BaseOffset, LeaderEpoch: h.LeaderEpoch, Producer: h.Producer, KeepClockUnset: true}
+			header, _ := plain.AppendHeader(nil, one)
+			copy(one, header)
 		}
 		next = h.NextOffset()
-		batches = batches[h.Size():]
+		batches = rest
 	}
 	return next
 }

@@ -11,8 +11,8 @@ import (
 
 	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
-	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader"
 )
 
 // Special timestamps in a ListOffsets request, which select either end of the log.
@@ -81,8 +81,7 @@ func (s *Server) listOffset(ctx context.Context, c *client, image *metadata.Imag
 
 // Limits on timestamp searches.
 const (
-	maxSearches   = 4        // concurrent searches
-	searchBytes   = 64 << 10 // per read
+	maxSearches   = 4 // concurrent searches
 	maxSearchTime = time.Minute
 )
 
@@ -117,59 +116,31 @@ func (s *Server) searchTime(ctx context.Context, h quota.Principal, log Log, tim
 		return -1, -1, err
 	}
 	defer slot.Release()
-	var buf []byte
-	for at, end := log.StartOffset(), log.HighWatermark(); ctx.Err() == nil; {
-		next, ok := log.OffsetForTime(at, time)
-		switch {
-		case !ok:
-			return -1, -1, errNotInSync
-		case next >= end:
-			return -1, -1, nil
-		}
-		at = next
-		buf, err = log.Read(at, buf[:0], searchBytes)
-		lost, corrupt := errors.AsType[*segstore.CorruptError](err)
-		switch start := log.StartOffset(); {
-		case corrupt:
-			at = max(at, lost.LastOffset) + 1
-			continue
-		case errors.Is(err, segstore.ErrOffsetOutOfRange) && at < start:
-			at = start
-			continue
-		case err != nil:
-			return -1, -1, err
-		case len(buf) == 0: // an unclean election truncated the last records
-			return -1, -1, nil
-		}
-		next = s.fixTimestamps(buf, at)
-		if offset, found, err = firstSince(buf, at, time); offset >= 0 || err != nil {
-			return offset, found, err
-		}
-		at = next
+	search := logreader.Search{
+		Log: log,
+		IsLate: func(b *logreader.Batch) bool {
+			s.cfg.Shaper.Correct(b.Encoded) // as in a Fetch
+			corrected, _ := batch.ParseHeader(b.Encoded)
+			return corrected.MaxTimestamp >= time
+		},
+		// Kafka finds the first such record whatever the order of the timestamps, which takes the index.
+		Index: func(from int64) (int64, error) {
+			if offset, ok := log.OffsetForTime(from, time); ok {
+				return offset, nil
+			}
+			return 0, errNotInSync
+		},
 	}
-	return -1, -1, ctx.Err()
-}
-
-// firstSince returns the offset and timestamp of the first record in batches that is at or after both the
-// offset from and the timestamp time. It returns -1, -1 if there is none.
-func firstSince(batches []byte, from, time int64) (offset, found int64, err error) {
-	for len(batches) > 0 {
-		one, rest, err := batch.Next(batches)
-		if err != nil {
-			return -1, -1, err
-		}
-		batches = rest
-		if h, _ := batch.ParseHeader(one); h.MaxTimestamp < time {
-			continue
-		}
-		for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
-			if err != nil {
-				return -1, -1, err
-			}
-			if r.Offset >= from && r.Timestamp >= time {
-				return r.Offset, r.Timestamp, nil
-			}
+	end := log.HighWatermark()
+	first, err := search.First(ctx, log.StartOffset(), end)
+	if err != nil {
+		return -1, -1, err
+	}
+	reader := logreader.Reader{Log: log, Next: first, MaxBytes: 1, Select: search.IsLate}
+	for r, gap := range reader.Until(ctx, end) {
+		if gap == nil && r.Timestamp >= time {
+			return r.Offset, r.Timestamp, nil
 		}
 	}
-	return -1, -1, nil
+	return -1, -1, reader.Err
 }

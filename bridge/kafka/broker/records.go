@@ -134,7 +134,7 @@ func (c *batchCheck) checkRecords(stream string, h *batch.Header, b []byte) (lat
 // topic from its key or from its first or last mqtt.topic header, so the client needs permission for all of
 // them.
 func (c *batchCheck) checkNames(stream string, r *batch.Record) error {
-	if record.IsRetained(r) && bytes.HasPrefix(record.TopicBytes(r), []byte("$")) {
+	if r.IsRetained() && bytes.HasPrefix(record.TopicBytes(r), []byte("$")) {
 		return reject(kerr.InvalidRecord, "only gateways retain messages whose topic starts with $")
 	}
 	hasTopic := false

@@ -22,6 +22,7 @@ import (
 	"cistern/bridge/record"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
+	"cistern/segstore/logreader"
 	"cistern/segstore/replica"
 )
 
@@ -86,14 +87,9 @@ type Config struct {
 
 // Log provides the committed records of a partition.
 type Log interface {
-	// StartOffset returns the offset of the oldest record.
-	StartOffset() int64
+	logreader.Log
 	// HighWatermark returns the offset after the last record that this gateway knows to be committed.
 	HighWatermark() int64
-	// Read appends whole record batches to buf, starting with the one that contains offset. It appends at
-	// most maxSize bytes, but always at least one batch. It returns a [*segstore.CorruptError] if no replica
-	// has the records. After any other error, a later read may succeed.
-	Read(offset int64, buf []byte, maxSize int) ([]byte, error)
 	// Notify sends a value on ch whenever the high watermark moves, until the returned function is called. ch
 	// must have a buffer of one.
 	Notify(ch chan struct{}) (end func())

@@ -2,7 +2,6 @@ package fanout
 
 import (
 	"cmp"
-	"errors"
 	"log/slog"
 	"slices"
 	"sync"
@@ -16,20 +15,15 @@ import (
 	"cistern/gossip/base/metric"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
-	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader"
 )
 
 // Log provides the committed records of one partition. StartOffset and HighWatermark must not block.
 type Log interface {
-	// StartOffset is the offset of the oldest record.
-	StartOffset() int64
+	logreader.Log
 	// HighWatermark is the offset after the last committed record.
 	HighWatermark() int64
-	// Read appends complete record batches to buf, starting with the batch that contains offset. It appends
-	// up to maxSize bytes, but always at least one batch. If it returns a [*segstore.CorruptError], the
-	// caller skips the lost records. After any other error, the caller retries the same records.
-	Read(offset int64, buf []byte, maxSize int) ([]byte, error)
 	// Watch returns a channel that is signaled when the high watermark moves.
 	Watch() (moved <-chan struct{}, cancel func())
 }
@@ -243,21 +237,9 @@ func (f *Fanout) Find(p metadata.PartitionID, offset int64) (*record.Message, er
 
 // Find is like [Fanout.Find], but reads from the given log.
 func Find(log Log, p metadata.PartitionID, offset int64) (*record.Message, error) {
-	raw, err := log.Read(offset, nil, 1)
-	if lost := (*segstore.CorruptError)(nil); errors.As(err, &lost) || offset < log.StartOffset() {
-		return nil, nil
-	}
-	if err != nil {
+	r, err := logreader.RecordAt(log, offset)
+	if r == nil {
 		return nil, err
 	}
-	one, _, err := batch.Next(raw)
-	if err != nil {
-		return nil, err
-	}
-	for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
-		if err == nil && r.Offset == offset {
-			return record.FromRecord(p, &r, record.TopicOf(&r)), nil
-		}
-	}
-	return nil, nil
+	return record.FromRecord(p, r, record.TopicOf(r)), nil
 }

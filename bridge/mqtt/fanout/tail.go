@@ -1,7 +1,6 @@
 package fanout
 
 import (
-	"errors"
 	"fmt"
 	"math"
 	"strings"
@@ -12,8 +11,8 @@ import (
 	"cistern/bridge/record"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/retry"
-	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader"
 )
 
 // Bounds of the backoff between attempts to read a log after an error.
@@ -49,8 +48,8 @@ type offer struct {
 	delivery Delivery
 }
 
-// buffers is a pool of read buffers, so that an idle tail holds none.
-var buffers = sync.Pool{New: func() any { return new([]byte) }}
+// logReaders is a pool of readers with their buffers, so that an idle tail holds none.
+var logReaders = sync.Pool{New: func() any { return new(logreader.Reader) }}
 
 // runLive runs the live tail, reading committed records for as long as the partition has readers.
 func (t *tail) runLive() {
@@ -86,62 +85,40 @@ func (t *tail) runLive() {
 // records.
 func (t *tail) readNext() error {
 	t.hasRoute = t.hasRoute || t.f.isRouted("#", t.p.id)
-	before := t.next.Load()
-	buf := buffers.Get().(*[]byte)
-	err := t.read(buf)
-	buffers.Put(buf)
-	t.flush()
-	lost, isLost := errors.AsType[*segstore.CorruptError](err)
-	switch next, start := t.next.Load(), t.p.log.StartOffset(); {
-	case start > next:
-		t.skip(start, errDeleted)
-	case isLost:
-		t.skip(max(next, lost.LastOffset)+1, err)
-	case err == nil && next == before:
-		err = errNoRecords
-		fallthrough
-	case err != nil:
-		t.f.warnUnavailable(t.p.id, fmt.Errorf("offset %d: %w", next, err))
-		return err
+	reader := logReaders.Get().(*logreader.Reader)
+	defer logReaders.Put(reader)
+	reader.Log = t.p.log
+	reader.Next = t.next.Load()
+	reader.MaxBytes = t.f.limits.readBytes
+	for r, gap := range reader.Step() {
+		if gap != nil {
+			t.skip(gap)
+		} else if !t.offerInOrder(r) {
+			break
+		}
 	}
-	return nil
+	t.advance(reader.Next)
+	t.flush()
+	if reader.Err != nil {
+		t.f.warnUnavailable(t.p.id, fmt.Errorf("offset %d: %w", reader.Next, reader.Err))
+	}
+	return reader.Err
 }
 
-var (
-	errDeleted   = errors.New("deleted by retention")
-	errNoRecords = errors.New("the log returned no records")
-)
-
-func (t *tail) read(buf *[]byte) (err error) {
-	if *buf, err = t.p.log.Read(t.next.Load(), (*buf)[:0], t.f.limits.readBytes); err != nil {
-		return err
+// offerInOrder offers a record, between the messages that bypass the log. It returns false if the tail has no
+// members left.
+func (t *tail) offerInOrder(r *batch.Record) bool {
+	if t == t.p.live {
+		t.offerUnstored()
 	}
-	for rest := *buf; len(rest) > 0; {
-		header, one, after, err := batch.Cut(rest)
-		if err != nil {
-			return err
-		}
-		rest = after
-		for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
-			if err != nil { // the batch was already invalid when it was stored
-				t.skip(header.NextOffset(), err)
-				break
-			}
-			if t == t.p.live {
-				t.offerUnstored()
-			}
-			if r.Offset >= t.next.Load() {
-				t.offerRecord(&r)
-			}
-			if t == t.p.live {
-				t.offerEarly()
-			} else if t.wasRejected && !t.skipToMembers() {
-				return nil
-			}
-		}
-		t.advance(header.NextOffset())
+	if r.Offset >= t.next.Load() { // skipToMembers may have moved ahead of the read
+		t.offerRecord(r)
 	}
-	return nil
+	if t == t.p.live {
+		t.offerEarly()
+		return true
+	}
+	return !t.wasRejected || t.skipToMembers()
 }
 
 func (t *tail) advance(next int64) {
@@ -151,13 +128,12 @@ func (t *tail) advance(next int64) {
 }
 
 // skip advances the tail past records that have been deleted or lost.
-func (t *tail) skip(next int64, err error) {
-	if t.expectsMessages() {
-		first := t.next.Load()
-		t.f.c.Missed.Add(int(min(next-first, math.MaxInt32)))
-		t.f.c.Logger.Warn("mqtt: subscribers missed records", incident.MessagesMissed.Attr(), "partition", t.p.id.String(), "first", first, "last", next-1, "error", err)
+func (t *tail) skip(gap *logreader.Gap) {
+	if first := t.next.Load(); first < gap.To && t.expectsMessages() {
+		t.f.c.Missed.Add(int(min(gap.To-first, math.MaxInt32)))
+		t.f.c.Logger.Warn("mqtt: subscribers missed records", incident.MessagesMissed.Attr(), "partition", t.p.id.String(), "first", first, "last", gap.To-1, "error", gap.Cause)
 	}
-	t.advance(next)
+	t.advance(gap.To)
 }
 
 // expectsMessages reports whether the routes send messages for the tail's members to its partition. Otherwise
@@ -186,7 +162,7 @@ func (t *tail) offerRecord(r *batch.Record) {
 	defer t.next.Store(r.Offset + 1)
 	topic := record.UnsafeString(record.TopicBytes(r))
 	t.matched = t.f.tree.match(t.matched[:0], topic)
-	observe := t == t.p.live && t.f.c.Retained != nil && record.IsRetained(r)
+	observe := t == t.p.live && t.f.c.Retained != nil && r.IsRetained()
 	if len(t.matched) == 0 && !observe {
 		return
 	}

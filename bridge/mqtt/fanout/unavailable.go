@@ -1,6 +1,7 @@
 package fanout
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"slices"
@@ -9,7 +10,7 @@ import (
 
 	"cistern/gossip/metadata"
 	"cistern/segstore"
-	"cistern/segstore/batch"
+	"cistern/segstore/logreader"
 )
 
 const (
@@ -116,31 +117,15 @@ func (r *Reader) firstOffsets(filter string, ids []metadata.PartitionID, logs []
 
 // firstOffset resolves an unavailablePartition.from value to an offset.
 func firstOffset(log Log, from int64) (int64, error) {
-	if from >= 0 {
+	switch {
+	case from >= 0:
 		return from, nil
+	case from == -1:
+		return log.StartOffset(), nil
 	}
-	low, high := log.StartOffset(), log.HighWatermark()
-	for low < high && from < -1 {
-		middle := low + (high-low)/2
-		raw, err := log.Read(middle, nil, 1)
-		if lost := (*segstore.CorruptError)(nil); errors.As(err, &lost) {
-			low = lost.LastOffset + 1
-			continue
-		}
-		if err != nil {
-			return 0, err
-		}
-		h, err := batch.ParseHeader(raw)
-		switch {
-		case err != nil:
-			return 0, err
-		case h.MaxTimestamp/1000 >= -from:
-			high = max(low, h.BaseOffset)
-		default:
-			low = h.NextOffset()
-		}
-	}
-	return low, nil
+	// Without the index, which would find the one old record whose clock was ahead, and deliver everything since.
+	search := logreader.Search{Log: log, IsLate: func(b *logreader.Batch) bool { return b.MaxTimestamp/1000 >= -from }}
+	return search.First(context.Background(), log.StartOffset(), log.HighWatermark())
 }
 
 // withSaved adds the partitions in which a resumed session has a saved position. It may have missed messages

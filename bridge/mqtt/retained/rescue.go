@@ -10,6 +10,7 @@ import (
 	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
+	"cistern/segstore/logreader"
 	"cistern/segstore/table"
 )
 
@@ -67,9 +68,9 @@ func (i *Index) Rescue(log *segstore.Log, start int64) {
 		r.gapEnd = first
 	}
 	// Retention can't wait for a repair. Damage is no loss yet, because another replica may have the records: see gap.go.
-	noteGap := func(_, next int64, _ error) { r.gapEnd = min(next, start) }
+	noteGap := func(gap *logreader.Gap) { r.gapEnd = min(gap.To, start) }
 	for r.to < start {
-		found, next, err := i.collectReadable(p, log, r.to, start, noteGap)
+		found, next, err := collectReadable(p, log, r.to, start, noteGap)
 		if err != nil || next == r.to { // the log is unreadable or was truncated concurrently
 			break // the next update reports the gap
 		}

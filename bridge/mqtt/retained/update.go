@@ -18,6 +18,7 @@ import (
 	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
+	"cistern/segstore/logreader"
 	"cistern/segstore/table"
 )
 
@@ -240,84 +241,50 @@ func (l repairingLog) Read(offset int64, buf []byte, maxSize int) ([]byte, error
 
 // collector gathers the last retained message of each topic in part of a log.
 type collector struct {
-	last  map[string]value // by topic
-	bytes int              // size of last
+	last    map[string]value // by topic
+	bytes   int              // size of last
+	records batch.RawReader
 }
 
 // collect returns the last retained message of each topic in a chunk of the log that starts at from. next is
 // the offset after that chunk, which may be less than end or slightly beyond it.
 func (i *Index) collect(p metadata.PartitionID, log fanout.Log, from, end int64) (found map[string]value, next int64, err error) {
-	return i.collectReadable(p, log, from, end, func(at, next int64, cause error) {
-		if !i.rescued.covers(p, at, next) {
-			i.warnLost(p, at, next, cause)
+	return collectReadable(p, log, from, end, func(gap *logreader.Gap) {
+		if !i.rescued.covers(p, gap.From, gap.To) {
+			i.c.Logger.Warn("mqtt: retained messages may be missing: their records can't be read", incident.StateLost.Attr(),
+				"partition", p.String(), "first", gap.From, "last", gap.To-1, "error", gap.Cause)
 		}
 	})
 }
 
-// collectReadable is like collect, but leaves it to onMissing to deal with the records that have been lost or deleted.
-func (i *Index) collectReadable(p metadata.PartitionID, log fanout.Log, from, end int64, onMissing func(at, next int64, cause error)) (found map[string]value, next int64, err error) {
+// collectReadable is like collect, but leaves it to onGap to deal with the records that have been lost or deleted.
+func collectReadable(p metadata.PartitionID, log fanout.Log, from, end int64, onGap func(*logreader.Gap)) (found map[string]value, next int64, err error) {
 	c := collector{last: map[string]value{}}
-	var buf []byte
-	var records batch.RawReader
-	defer records.Release(0)
-	for next = from; next < min(end, log.HighWatermark()) && c.bytes < collectBytes; {
-		if buf, err = log.Read(next, buf[:0], readBytes); err != nil {
-			after := endOfMissing(log, err)
-			if after <= next {
-				return nil, 0, err
+	reader := logreader.Reader{Log: log, Next: from, MaxBytes: readBytes, Select: c.mayHaveRetained}
+	for reader.Next < min(end, log.HighWatermark()) && c.bytes < collectBytes {
+		for r, gap := range reader.Step() {
+			if gap != nil {
+				onGap(gap)
+			} else if r.IsRetained() && !record.IsCopy(r) && record.IsTopic(record.TopicOf(r)) {
+				c.add(record.FromRecord(p, r, record.TopicOf(r)))
 			}
-			onMissing(next, after, err)
-			next = after
-			continue
 		}
-		for rest := buf; len(rest) > 0; {
-			header, one, after, err := batch.Cut(rest)
-			if err != nil {
-				return nil, 0, err
-			}
-			rest = after
-			if err := c.read(p, &records, one, next); err != nil {
-				i.warnLost(p, next, header.NextOffset(), err)
-			}
-			next = header.NextOffset()
+		if reader.Err != nil {
+			return nil, 0, reader.Err
 		}
 	}
-	return c.last, next, nil
+	return c.last, reader.Next, nil
 }
 
-// endOfMissing returns the offset that follows the lost or deleted records, if those have made a read fail.
-func endOfMissing(log fanout.Log, err error) int64 {
-	if lost, ok := errors.AsType[*segstore.CorruptError](err); ok {
-		return lost.LastOffset + 1
+// mayHaveRetained reports whether a batch is worth decoding. Every record passes through here, and most are not
+// retained. The header says so for the batches that gateways compress. The others, including those of Kafka
+// clients and of earlier versions, are searched for the name of the record header.
+func (c *collector) mayHaveRetained(b *logreader.Batch) bool {
+	if b.NoneRetained() {
+		return false
 	}
-	return log.StartOffset()
-}
-
-func (i *Index) warnLost(p metadata.PartitionID, from, next int64, err error) {
-	i.c.Logger.Warn("mqtt: retained messages may be missing: their records can't be read", incident.StateLost.Attr(),
-		"partition", p.String(), "first", from, "last", next-1, "error", err)
-}
-
-// read adds the retained messages of one batch, starting at offset from.
-func (c *collector) read(p metadata.PartitionID, records *batch.RawReader, one []byte, from int64) error {
-	if err := records.Reset(one, batch.MaxDecodedBytes); err != nil {
-		return err
-	}
-	if !records.Contains(record.HeaderRetain) {
-		return nil
-	}
-	for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
-		if err != nil {
-			return err
-		}
-		if r.Offset < from || record.IsCopy(&r) {
-			continue
-		}
-		if topic := record.TopicOf(&r); record.IsRetained(&r) && record.IsTopic(topic) {
-			c.add(record.FromRecord(p, &r, topic))
-		}
-	}
-	return nil
+	isDamaged := c.records.Reset(b.Encoded, batch.MaxDecodedBytes) != nil // the reader turns it into a gap
+	return isDamaged || c.records.Contains(record.HeaderRetain)
 }
 
 func (c *collector) add(m *record.Message) {
