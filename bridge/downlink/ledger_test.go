@@ -2,7 +2,9 @@ package downlink
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -14,6 +16,7 @@ import (
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader/logtest"
 	"cistern/segstore/table"
 	"cistern/segstore/table/tabletest"
 )
@@ -31,20 +34,15 @@ func TestReasonWhenSessionIsPastCommand(t *testing.T) {
 	}
 }
 
-// oneCommand is a commands stream with a single command.
-type oneCommand struct{}
-
-func (oneCommand) StartOffset() int64               { return 0 }
-func (oneCommand) HighWatermark() int64             { return 1 }
-func (oneCommand) Watch() (<-chan struct{}, func()) { return nil, func() {} }
-
-func (oneCommand) Read(_ int64, buf []byte, _ int) ([]byte, error) {
-	b, origin := batch.NewBuilder(metadata.CodecNone), Origin{Next: 1}
-	headers := []batch.RecordHeader{textHeader(record.HeaderCommand, "1"), origin.header()}
-	if _, err := b.Append(&batch.Record{Key: []byte("valve/set"), Headers: headers}); err != nil {
-		return nil, err
+// newCommands returns a commands stream with n commands, each for a topic of its own.
+func newCommands(n int64) *logtest.Log {
+	log := new(logtest.Log)
+	for i := range n {
+		origin := Origin{Next: i + 1}
+		headers := []batch.RecordHeader{textHeader(record.HeaderCommand, fmt.Sprint(i+1)), origin.header()}
+		log.Append(batch.Record{Key: fmt.Append(nil, "valve/", i), Headers: headers})
 	}
-	return b.AppendTo(buf, batch.NoProducer)
+	return log
 }
 
 // sessionless is an addressee without a session.
@@ -56,15 +54,15 @@ func (sessionless) FindSessions(context.Context) (func(*mqtt.PendingCommand) mqt
 	return func(*mqtt.PendingCommand) mqtt.SessionMatch { return mqtt.NoSession }, nil
 }
 
-// runWithOneCommand runs a downlink on a disk with the given flush time, until the test ends.
-func runWithOneCommand(t *testing.T, flush time.Duration, s Subscribers) *Downlink {
+// runWithCommands runs a downlink on a disk with the given flush time, until the test ends.
+func runWithCommands(t *testing.T, log fanout.Log, flush time.Duration, s Subscribers) *Downlink {
 	site := tabletest.New(t, 1, table.Config{Name: TableName})
 	t.Cleanup(site.Close)
 	g := site.Gateways[0]
 	await.NoError(t, g.Table.Put(t.Context(), "first", []byte("creates the segment")))
 	g.Delays.SetFlush(flush)
 	d := New(Config{Store: g.Store, Table: g.Table, Logger: slog.New(slog.DiscardHandler),
-		Logs: func(metadata.PartitionID) (fanout.Log, error) { return oneCommand{}, nil },
+		Logs: func(metadata.PartitionID) (fanout.Log, error) { return log, nil },
 		Now:  func() (time.Time, TimeSource) { return time.Now(), SyncedClock }})
 	go d.Run(t.Context(), s)
 	return d
@@ -82,11 +80,61 @@ func TestLedgerWaitsForNoticeOnSlowDisk(t *testing.T) {
 		"absent, fast disk":    {0, addresseeGrace + time.Second, false, Rejected},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			d := runWithOneCommand(t, test.flush, sessionless{test.isConnected})
+			d := runWithCommands(t, newCommands(1), test.flush, sessionless{test.isConnected})
 			time.Sleep(test.after)
 			if e := d.entry(0); e.State != test.want {
 				t.Errorf("%s: the command is %s (%s), want %s", name, e.State, e.Reason, test.want)
 			}
 		})
+	}
+}
+
+// commandsWithGap returns a commands stream with three commands, of which the site has lost the second.
+func commandsWithGap() *logtest.Log {
+	log := newCommands(3)
+	log.Lose(1)
+	return log
+}
+
+func TestLedgerReportsGapAndContinues(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := runWithCommands(t, commandsWithGap(), 0, sessionless{isConnected: true})
+		time.Sleep(time.Minute)
+		for _, offset := range []int64{0, 2} {
+			if e := d.entry(offset); e == nil || e.State != Pending {
+				t.Errorf("command %d: got %+v, want it pending", offset, e)
+			}
+		}
+		c, err := d.checkpoint()
+		await.NoError(t, err)
+		if c.LastGap == nil || !strings.Contains(c.LastGap.Text, "lost 1 command ") {
+			t.Errorf("got the gap %+v, want one lost command", c.LastGap)
+		}
+	})
+}
+
+// The upstream position is that of the last command, or the commands after the gap would be read again.
+func TestOriginsAfterGap(t *testing.T) {
+	in := &Inbox{log: commandsWithGap(), end: 3}
+	var got []int64
+	await.NoError(t, in.eachOrigin(0, func(o Origin, _ int64) { got = append(got, o.Next) }))
+	if want := []int64{1, 3}; !slices.Equal(got, want) {
+		t.Errorf("got the upstream positions %v, want %v", got, want)
+	}
+}
+
+func TestSuccessorAfterGap(t *testing.T) {
+	p := metadata.PartitionID{Stream: "control"}
+	log := new(logtest.Log)
+	for _, topic := range []string{"other", "valve", "valve"} {
+		log.Append(logtest.Record(1, topic, "stop"))
+	}
+	log.Lose(1)
+	command := new(trackedEntry)
+	s := &search{from: map[metadata.PartitionID]int64{}, found: map[*trackedEntry]record.Position{},
+		byTopic: map[string][]searchTarget{"valve": {{command, record.Barrier{{Partition: p}}}}}}
+	s.read(t.Context(), &Downlink{c: Config{Logs: func(metadata.PartitionID) (fanout.Log, error) { return log, nil }}}, p)
+	if got, want := s.found[command], (record.Position{Partition: p, Offset: 2}); got != want || s.from[p] != 3 {
+		t.Errorf("got the successor %v and searched up to %d, want %v and 3", got, s.from[p], want)
 	}
 }

@@ -125,7 +125,7 @@ func (s *search) read(ctx context.Context, d *Downlink, p metadata.PartitionID) 
 	end := log.HighWatermark()
 	reader := logreader.Reader{Log: log, Next: max(s.from[p], end-maxSearchBack), MaxBytes: stepBytes}
 	for r, gap := range reader.Until(ctx, end) {
-		if gap == nil { // a record that is gone reaches no device, so it can't overtake a command
+		if gap == nil { // the topics in a gap are unknown, but a later record may still be a successor
 			s.visit(p, r)
 		}
 	}

@@ -5,19 +5,26 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/record"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/loglimit"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
+	"cistern/segstore/logreader/logtest"
 )
 
 // siteSessions holds the sessions of a site, which survive the failure of a gateway.
@@ -359,4 +366,30 @@ func TestSearchWaitsForSite(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A gateway failed after storing two QoS 2 messages, and the site has lost the first. The second must still be
+// recognized when the client resends it, and the operator learns that the first may be stored twice.
+func TestSearchContinuesAfterGap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := metadata.PartitionID{Stream: "mqtt"}
+		log := new(logtest.Log)
+		for id := range 2 {
+			log.Append(batch.Record{Key: []byte("a"), Headers: []batch.RecordHeader{
+				{Key: record.HeaderClient, Value: []byte("dev")}, {Key: "mqtt.id", Value: fmt.Appendf(nil, "%d.%x", id+1, id+1)}}})
+		}
+		log.Lose(0)
+		s := &Server{config: Config{Logs: func(metadata.PartitionID) (fanout.Log, error) { return log, nil }}}
+		var logged bytes.Buffer
+		sessions := &gatewaySessions{siteSessions: &siteSessions{states: map[string]*session.State{}, open: map[string]bool{}}}
+		r := newRecovery(s, sessions, loglimit.New(slog.New(slog.NewTextHandler(&logged, nil))))
+		var found exchanges
+		await.NoError(t, r.search(t.Context(), "dev", "dev", &session.State{Published: map[metadata.PartitionID]int64{p: 0}}, &found))
+		if got := slices.Collect(maps.Keys(found.ids)); !slices.Equal(got, []uint16{2}) {
+			t.Errorf("recovered the packet IDs %v, want only 2", got)
+		}
+		if !strings.Contains(logged.String(), "may be stored twice") {
+			t.Errorf("got the log %q, want a warning about duplicates", &logged)
+		}
+	})
 }

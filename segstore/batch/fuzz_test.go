@@ -81,8 +81,8 @@ func FuzzRewrite(f *testing.F) {
 		if h.Producer != r.Producer {
 			t.Errorf("h.Producer = %v, want %v", h.Producer, r.Producer)
 		}
-		if h.Transactional() || h.LogAppendTime() || h.ClockUnset() {
-			t.Errorf("got the attributes %#x, want Transactional, LogAppendTime and ClockUnset cleared", h.Attributes)
+		if h.Transactional() || h.LogAppendTime() || h.ClockUnset() || h.NoneRetained() {
+			t.Errorf("got the attributes %#x, want Transactional, LogAppendTime and Cistern's own cleared", h.Attributes)
 		}
 		if !bytes.Equal(out[HeaderLen:], b[HeaderLen:]) {
 			t.Error("the records changed")

@@ -16,7 +16,8 @@ func randomRewrite(rng *rand.Rand) Rewrite {
 		LeaderEpoch: int32(rng.Uint32()),
 		Producer:    Producer{ID: int64(rng.Uint64()), Epoch: int16(rng.Uint32()), Sequence: int32(rng.Uint32())},
 
-		KeepClockUnset: rng.IntN(2) == 0,
+		KeepClockUnset:   rng.IntN(2) == 0,
+		KeepNoneRetained: rng.IntN(2) == 0,
 	}
 	if rng.IntN(2) == 0 {
 		base, latest := int64(rng.Uint64()), int64(rng.Uint64())
@@ -33,6 +34,9 @@ func rewriteInFull(r Rewrite, b []byte) []byte {
 	attributes := be.Uint16(out[posAttributes:]) &^ (attrTransactional | attrLogAppendTime)
 	if !r.KeepClockUnset {
 		attributes &^= 1 << 15
+	}
+	if !r.KeepNoneRetained {
+		attributes &^= 1 << 14
 	}
 	be.PutUint16(out[posAttributes:], attributes)
 	putProducer(out, r.Producer)

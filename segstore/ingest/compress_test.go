@@ -4,8 +4,10 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -91,4 +93,32 @@ func commitReadings(t *testing.T, codec metadata.Codec, readings []int) (codecs 
 		codecs = append(codecs, h.Codec())
 	}
 	return codecs
+}
+
+// The bit hides a batch from the index of retained messages, so one retained record anywhere must prevent it.
+// Batches are reused, and must not inherit the result.
+func TestNoneRetained(t *testing.T) {
+	const records = 100
+	p := metadata.PartitionID{Stream: "a"}
+	synctest.Test(t, func(t *testing.T) {
+		s := openStore(t, stream("a", 1, time.Second))
+		acc := New(Config{Store: s})
+		defer acc.Close()
+		for _, retained := range []int{-1, 0, -1, -1, records / 2, records - 1, -1, -1} {
+			first := s.Log(p).HighWatermark()
+			for n := range records {
+				r := batch.Record{Value: make([]byte, 100)}
+				if n == retained {
+					r.Headers = []batch.RecordHeader{{Key: "other"}, {Key: batch.HeaderRetain, Value: []byte("1")}}
+				}
+				await.NoError(t, acc.Append(t.Context(), p, &r, nil, 0))
+			}
+			time.Sleep(2 * time.Second)
+			stored, err := s.Log(p).Read(first, nil, 1)
+			await.NoError(t, err)
+			if h, err := batch.Verify(stored); err != nil || h.Count != records || h.NoneRetained() != (retained < 0) {
+				t.Errorf("record %d is retained: got %d records, NoneRetained %t, error %v", retained, h.Count, h.NoneRetained(), err)
+			}
+		}
+	})
 }

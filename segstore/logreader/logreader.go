@@ -130,7 +130,10 @@ func (r *Reader) Step() iter.Seq2[*batch.Record, *Gap] {
 					return
 				}
 			}
-			if gap != nil && !yield(nil, gap) {
+			if gap != nil { // it ends the read, since a damaged header may not say where the next batch starts
+				if yield(nil, gap) {
+					r.Next = gap.To
+				}
 				return
 			}
 		}
@@ -141,6 +144,9 @@ func (r *Reader) Step() iter.Seq2[*batch.Record, *Gap] {
 func (r *Reader) decode(b *Batch, yield func(*batch.Record, *Gap) bool) (gap *Gap, more bool) {
 	// The store only proves that it returns what it was given. The batch's own CRC covers the way there.
 	if _, err := batch.Verify(b.Encoded); err != nil {
+		if b.CheckProduced() != nil { // the damage may be in the batch's last offset
+			return &Gap{r.Next, r.Next + 1, err}, true
+		}
 		return &Gap{r.Next, b.NextOffset(), err}, true
 	}
 	for record, err := range batch.RecordsIn(&r.decoded, b.Encoded, batch.MaxDecodedBytes) {

@@ -393,3 +393,25 @@ func testReadRepaired(t *testing.T, isDiskFull bool) {
 		expectValue(t, damaged, "key 17", "value")
 	})
 }
+
+// The only disk has lost one value. The table starts with the others, including the later ones.
+func TestValuesAfterGap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := tabletest.New(t, 1, table.Config{Name: "test"})
+		defer s.Close()
+		g := s.Gateways[0]
+		for _, key := range []string{"before", "lost", "after"} {
+			await.NoError(t, put(t, g.Table, key, "value of "+key))
+		}
+		lost, err := g.Store.Log(s.Partition()).Read(1, nil, 1)
+		await.NoError(t, err)
+		s.Stop(g)
+		corrupt(t, g.Delays, lost[batch.HeaderLen:])
+		s.Start(g)
+		s.Decide()
+		time.Sleep(time.Minute)
+		expectValue(t, g, "before", "value of before")
+		expectValue(t, g, "lost", "")
+		expectValue(t, g, "after", "value of after")
+	})
+}

@@ -14,14 +14,14 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"cistern/agent/admin/tail/tailtest"
 	"cistern/agent/api"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader/logtest"
 )
 
-func rangesOf(logs ...*tailtest.Log) (all []*Range) {
+func rangesOf(logs ...*logtest.Log) (all []*Range) {
 	for i, l := range logs {
 		all = append(all, &Range{Log: l, Partition: metadata.PartitionID{Stream: "mqtt", Partition: int32(i)}, Next: l.StartOffset(), End: l.HighWatermark()})
 	}
@@ -34,9 +34,9 @@ func onTopic(topic string) Selection {
 
 // randomLogs returns partitions with batches and payloads of very different sizes, and the timestamps of the
 // messages on the topic "wanted", oldest first.
-func randomLogs(random *rand.Rand) (logs []*tailtest.Log, wanted []int64) {
+func randomLogs(random *rand.Rand) (logs []*logtest.Log, wanted []int64) {
 	for range 1 + random.IntN(4) {
-		logs = append(logs, &tailtest.Log{Codec: []metadata.Codec{metadata.CodecNone, metadata.CodecLZ4}[random.IntN(2)]})
+		logs = append(logs, &logtest.Log{Codec: []metadata.Codec{metadata.CodecNone, metadata.CodecLZ4}[random.IntN(2)]})
 	}
 	share, now := random.Float64(), int64(1)
 	for range 150 {
@@ -54,7 +54,7 @@ func randomLogs(random *rand.Rand) (logs []*tailtest.Log, wanted []int64) {
 			if random.Float64() < share {
 				topic, wanted = "wanted", append(wanted, now)
 			}
-			records = append(records, tailtest.Record(now, topic, strings.Repeat("x", size)))
+			records = append(records, logtest.Record(now, topic, strings.Repeat("x", size)))
 		}
 		logs[random.IntN(len(logs))].Append(records...)
 	}
@@ -114,9 +114,9 @@ func readAll(t *testing.T, b *Backward) (times []int64) {
 
 // An unavailable partition is reported and does not stop the others. Retention during a search is no error.
 func TestBackwardSkips(t *testing.T) {
-	logs := []*tailtest.Log{{}, {}}
+	logs := []*logtest.Log{{}, {}}
 	for i := range int64(6) {
-		logs[i%2].Append(tailtest.Record(i+1, "a", ""))
+		logs[i%2].Append(logtest.Record(i+1, "a", ""))
 	}
 	b := NewBackward(rangesOf(logs...), onTopic("a"))
 	logs[0].DeleteBefore(1)
@@ -138,10 +138,10 @@ func TestSeekReadsLittle(t *testing.T) {
 		"since":          {Since: time.UnixMilli((records - 3) * 1000)},
 		"last and since": {Last: 10, Since: time.UnixMilli((records - 3) * 1000)},
 	} {
-		logs := []*tailtest.Log{{}, {}}
+		logs := []*logtest.Log{{}, {}}
 		for i := range int64(records) {
-			logs[0].Append(tailtest.Record(i*1000, "a", fmt.Sprint(i)))
-			logs[1].Append(tailtest.Record(i*1000, "b", ""))
+			logs[0].Append(logtest.Record(i*1000, "a", fmt.Sprint(i)))
+			logs[1].Append(logtest.Record(i*1000, "b", ""))
 		}
 		var got []string
 		all := &tail{filter: "a", since: q.Since, logs: rangesOf(logs...), emit: func(r *api.TailRecord) error {
@@ -182,5 +182,45 @@ func TestThrottle(t *testing.T) {
 				t.Errorf("committing %t: the readers worked for %.3f of the time, want %g", isCommitting, share, want)
 			}
 		})
+	}
+}
+
+// Reading forward, reading backward and seeking by time all pass a gap without omitting a neighbor.
+func TestGap(t *testing.T) {
+	const count = 9
+	hour := time.Hour.Milliseconds()
+	for lost := range int64(count) {
+		log := new(logtest.Log)
+		var want []int64 // the readable records from the third to the seventh
+		for n := range int64(count) {
+			log.Append(logtest.Record(n*hour, "wanted", "v"))
+			if n != lost && 2 <= n && n <= 6 {
+				want = append(want, n)
+			}
+		}
+		log.Lose(lost)
+		r := rangesOf(log)[0]
+		r.SkipBefore(time.UnixMilli(2 * hour))
+		r.SkipAfter(time.UnixMilli(6 * hour))
+		var backward, forward []int64
+		for newest := NewBackward([]*Range{r}, onTopic("wanted")); ; {
+			m, more, err := newest.Next(t.Context())
+			await.NoError(t, errors.Join(err, newest.Skipped()))
+			if !more {
+				break
+			}
+			if m != nil {
+				backward = slices.Insert(backward, 0, m.Offset)
+			}
+		}
+		await.NoError(t, r.Emit(t.Context(), "#", func(r *api.TailRecord) error {
+			if r.Offset <= 6 { // Emit finishes the read that reaches the end of the range
+				forward = append(forward, r.Offset)
+			}
+			return nil
+		}))
+		if !slices.Equal(forward, want) || !slices.Equal(backward, want) {
+			t.Errorf("without record %d: got %v forward and %v backward, want %v", lost, forward, backward, want)
+		}
 	}
 }

@@ -8,19 +8,19 @@ import (
 	"testing/synctest"
 	"time"
 
-	"cistern/agent/admin/tail/tailtest"
 	"cistern/agent/api"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader/logtest"
 	"cistern/segstore/replica"
 )
 
 // siteLog is a log on another gateway. Each batch has one record.
 type siteLog struct {
-	tailtest.Log
+	logtest.Log
 	elected int64 // the first offset of leader epoch 1
 }
 
@@ -70,7 +70,7 @@ func TestFollowLateLog(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				log := &siteLog{elected: test.elected}
-				add := func(skew time.Duration) { log.Append(tailtest.Record(time.Now().Add(skew).UnixMilli(), "a", "")) }
+				add := func(skew time.Duration) { log.Append(logtest.Record(time.Now().Add(skew).UnixMilli(), "a", "")) }
 				reachable := time.Now().Add(time.Minute)
 				s := &Source{Store: newStore(t)}
 				s.Image = func() *metadata.Image {
@@ -120,8 +120,8 @@ func TestFollowNewLocalLogs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := newStore(t)
 		add := func(stream, value string) {
-			var source tailtest.Log
-			source.Append(tailtest.Record(1, "a", value))
+			var source logtest.Log
+			source.Append(logtest.Record(1, "a", value))
 			b, err := source.Read(0, nil, 1)
 			await.NoError(t, err)
 			_, err = store.Commit(segstore.Entry{Log: store.Log(metadata.PartitionID{Stream: stream}), Batch: b})

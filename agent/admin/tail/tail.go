@@ -396,7 +396,8 @@ func isTailed(name, wanted string) bool {
 // next pass, so that a busy partition can't starve the others.
 func (t *tail) pass(ctx context.Context) error {
 	for _, l := range t.logs {
-		if l.passEnd = l.Log.HighWatermark(); l.End >= 0 {
+		l.passEnd = l.Log.HighWatermark()
+		if l.End >= 0 {
 			l.passEnd = min(l.passEnd, l.End)
 		}
 	}

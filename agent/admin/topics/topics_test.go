@@ -21,13 +21,14 @@ import (
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader/logtest"
 )
 
 // site has two partitions and some retained messages.
 type site struct {
 	*Browser
 	t        *testing.T
-	logs     [2]tailtest.Log
+	logs     [2]logtest.Log
 	retained tailtest.Retained
 }
 
@@ -44,7 +45,7 @@ func newSite(t *testing.T, maxBytes int) *site {
 }
 
 func (s *site) publish(topic, payload string) {
-	s.logs[len(topic)%2].Append(tailtest.Record(time.Now().UnixMilli(), topic, payload))
+	s.logs[len(topic)%2].Append(logtest.Record(time.Now().UnixMilli(), topic, payload))
 }
 
 // publishMany publishes one message on each of n topics. format has a verb for the topic's number.
@@ -52,7 +53,7 @@ func (s *site) publishMany(n int, format, payload string) {
 	for first := 0; first < n; first += 500 {
 		var records []batch.Record
 		for i := first; i < min(first+500, n); i++ {
-			records = append(records, tailtest.Record(time.Now().UnixMilli(), fmt.Sprintf(format, i), payload))
+			records = append(records, logtest.Record(time.Now().UnixMilli(), fmt.Sprintf(format, i), payload))
 		}
 		s.logs[0].Append(records...)
 	}
@@ -103,7 +104,7 @@ func TestTree(t *testing.T) {
 	}
 	s.publish("not/+/a topic", "from a Kafka client")
 	s.publish("$SYS/forged", "from a Kafka client")
-	replayed := tailtest.Record(time.Now().UnixMilli(), "a/b", "replayed")
+	replayed := logtest.Record(time.Now().UnixMilli(), "a/b", "replayed")
 	replayed.Headers = []batch.RecordHeader{{Key: record.HeaderReplayed, Value: []byte("x")}}
 	s.logs[1].Append(replayed)
 
@@ -130,7 +131,7 @@ func TestTree(t *testing.T) {
 	}
 
 	// The order in a partition decides which message is the last, even if a clock went backward.
-	s.logs[1].Append(tailtest.Record(1000, "a/b", "8"))
+	s.logs[1].Append(logtest.Record(1000, "a/b", "8"))
 	delete(s.retained, "old")
 	s.publish("new", "9")
 	if got, want := outline(&s.tree(TreeQuery{Depth: 1}).Node), "(x=6) a=3(b=8 c[2]) a-1=2 new=9 old=kept"; got != want {
@@ -291,7 +292,7 @@ func TestHistory(t *testing.T) {
 	at := func(i int) time.Time { return time.Unix(1_700_000_000+int64(i), 0) }
 	var all []string
 	for i := range messages { // in both partitions, as after a change of its route
-		s.logs[i/1000%2].Append(tailtest.Record(at(i).UnixMilli(), "a", fmt.Sprint(i)), tailtest.Record(at(i).UnixMilli(), "a/b", "a"))
+		s.logs[i/1000%2].Append(logtest.Record(at(i).UnixMilli(), "a", fmt.Sprint(i)), logtest.Record(at(i).UnixMilli(), "a/b", "a"))
 		all = append(all, fmt.Sprint(messages-1-i))
 	}
 	got, end := s.history(HistoryQuery{Topic: "a"})

@@ -64,10 +64,11 @@ func newRecordingBroker(t *testing.T) (*broker, *[]string) {
 	return b, all
 }
 
-// bridgeLog is a Log whose first records may be gone.
+// bridgeLog is a Log whose records may be gone.
 type bridgeLog struct {
 	*sinktest.Log
 	start atomic.Int64
+	lost  int64 // the offset of a batch of one record that the disk has lost, or 0
 }
 
 func (l *bridgeLog) StartOffset() int64 { return l.start.Load() }
@@ -84,6 +85,12 @@ const lostEpoch = 77
 func (l *bridgeLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, error) {
 	if offset < l.StartOffset() {
 		return buf, segstore.ErrOffsetOutOfRange
+	}
+	if l.lost > 0 && offset == l.lost {
+		return buf, &segstore.CorruptError{FirstOffset: offset, LastOffset: offset, Cause: batch.ErrChecksum}
+	}
+	if offset < l.lost {
+		maxBytes = 1 // a read ends before the lost batch
 	}
 	return l.Log.Read(offset, buf, maxBytes)
 }
@@ -408,5 +415,25 @@ func TestBridgeRestoreIsHarmless(t *testing.T) {
 				t.Errorf("the retained message was sent %d times, want once; charged: %t", seen["retained"], charged)
 			}
 		})
+	}
+}
+
+// A bridge counts the records that it can't read, and sends the others in order.
+func TestBridgePassesGaps(t *testing.T) {
+	broker, got := newRecordingBroker(t)
+	log := &bridgeLog{Log: logOf(t, "s", "up first"), lost: 4}
+	appendTo(t, log.Log, "up damaged", "up damaged")
+	log.Damage(1, batch.HeaderLen)
+	for _, r := range []string{"up second", "up lost", "up third"} {
+		appendTo(t, log.Log, r)
+	}
+	b := runBridge(t, broker.config(), BridgeConfig{Topics: sendAll}, log)
+	b.appendLive(t, log, "up fourth")
+	var want []string
+	for _, value := range []string{"first", "second", "third", "fourth"} {
+		want = append(want, "up "+value+" 1 false")
+	}
+	if missed := b.Status().Missed; missed != 3 || !slices.Equal(*got, want) {
+		t.Errorf("got %q and %d missed, want %q and 3", *got, missed, want)
 	}
 }

@@ -270,7 +270,8 @@ func (v *view) Read(index int64, buf []byte, maxBytes int) ([]byte, error) {
 	for {
 		w := writer{view: v, out: buf, limit: len(buf) + min(maxBytes, drain.ChunkBytes), first: index, next: at.index}
 		err := v.walk(at.offset, end.offset, w.add)
-		if w.flush(); w.err != nil {
+		w.flush()
+		if w.err != nil {
 			return buf, w.err
 		}
 		if len(w.out) > len(buf) {

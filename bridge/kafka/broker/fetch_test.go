@@ -237,6 +237,35 @@ func TestCorrectedTimestamps(t *testing.T) {
 	}
 }
 
+// Kafka may give a meaning to the attribute one day, so clients never see it. Nor can they hide a retained
+// message from the index by setting it.
+func TestNoneRetainedStaysInSite(t *testing.T) {
+	t.Parallel()
+	s := newTestServer(t)
+	for range 2 {
+		b := batch.NewBuilder(metadata.CodecGzip)
+		b.MarkNoneRetained()
+		s.appendBatch(0, b, batch.Record{Value: make([]byte, 1000)})
+	}
+	s.commit(0)
+	stored, _ := s.logs[0].Read(1, nil, 1)
+	want, err := batch.Verify(stored)
+	if err != nil || !want.NoneRetained() {
+		t.Fatalf("stored %+v with error %v, want NoneRetained", want, err)
+	}
+	fetched := request[*kmsg.FetchResponse](t, s.connect(), fetchFrom(0, 0)).Topics[0].Partitions[0].RecordBatches
+	got, err := batch.Verify(fetched[len(fetched)-len(stored):])
+	want.Attributes, want.CRC = int16(metadata.CodecGzip), got.CRC
+	if err != nil || got != want {
+		t.Errorf("fetched %+v with error %v, want %+v", got, err, want)
+	}
+
+	await.NoError(t, new(batchCheck).rewriteHeader(stored, batch.NoProducer, 0))
+	if produced, err := batch.Verify(stored); err != nil || produced.NoneRetained() {
+		t.Errorf("a client's batch would be stored as %+v with error %v, want no NoneRetained", produced, err)
+	}
+}
+
 // In every version, the response is encoded byte for byte as kmsg would encode it.
 func TestFetchResponseEncoding(t *testing.T) {
 	t.Parallel()

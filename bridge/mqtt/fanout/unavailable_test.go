@@ -359,3 +359,33 @@ func TestQoS0IsNotQueuedForSharedSubscriptions(t *testing.T) {
 		f.Wait()
 	})
 }
+
+// A partition returns without some of its records. The subscriber still gets all the others since it subscribed,
+// wherever the search for that time meets the gap.
+func TestUnavailablePartitionWithGap(t *testing.T) {
+	for lost := range 8 {
+		synctest.Test(t, func(t *testing.T) {
+			site, f := newFakeSite(1)
+			site.commit("old")
+			time.Sleep(time.Minute)
+			site.setUnavailable(0, true)
+			b := &inbox{}
+			r := f.Join(b, "c", nil)
+			defer r.Leave()
+			mustSubscribe(t, r, packet.Subscription{Filter: "#", Options: 1}, site.partitions())
+			var want []string
+			for n := range 8 {
+				site.commit(fmt.Sprint(n, "/"))
+				if n != lost {
+					want = append(want, fmt.Sprint(n, "/0"))
+				}
+			}
+			site.logs[0].change(func() { site.logs[0].lost[int64(1+lost)] = true })
+			site.setUnavailable(0, false)
+			b.wantPayloads(t, fmt.Sprint("message ", lost, " is lost"), want...)
+			if missed := f.c.Missed.Get(); missed != 1 {
+				t.Errorf("%d messages are counted as missed, want 1", missed)
+			}
+		})
+	}
+}

@@ -8,8 +8,11 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/record"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+	"cistern/segstore/logreader"
 	"cistern/segstore/vfs/vfstest"
 )
 
@@ -113,4 +116,39 @@ func TestDamageAfterUpdateIsNoLoss(t *testing.T) {
 			t.Errorf("nothing was lost, but the gateway reported %q", lines)
 		}
 	})
+}
+
+// No replica has one record. That is reported, and the messages on both sides of it reach the table.
+func TestMessagesAroundLostRecord(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		s.publish(0, "before", "1")
+		s.publish(0, "valve", "half open")
+		s.publish(0, "after", "2")
+		s.rot("half open")
+		g := s.start("a")
+		defer g.stop()
+		time.Sleep(2 * updateInterval)
+		if _, messages, _ := s.counts(); messages != 2 || len(s.incidents()) != 1 {
+			t.Errorf("the table has %d messages, want 2; incidents: %q, want one", messages, s.incidents())
+		}
+		g.expect(t, map[string]string{"before": "1", "after": "2"})
+	})
+}
+
+// A batch whose header says that nothing in it is retained is not decompressed. One that does not say so is.
+func TestOnlyUnmarkedBatchesAreDecompressed(t *testing.T) {
+	for _, isMarked := range []bool{false, true} {
+		b := batch.NewBuilder(metadata.CodecGzip)
+		_, err := b.Append(&batch.Record{Value: make([]byte, 1000), Headers: []batch.RecordHeader{{Key: record.HeaderRetain, Value: []byte("1")}}})
+		await.NoError(t, err)
+		if isMarked {
+			b.MarkNoneRetained() // untrue, so that the result shows whether the records were searched
+		}
+		encoded, err := b.AppendTo(nil, batch.NoProducer)
+		await.NoError(t, err)
+		h, _ := batch.ParseHeader(encoded)
+		if found := new(collector).mayHaveRetained(&logreader.Batch{Header: h, Encoded: encoded}); found == isMarked {
+			t.Errorf("with NoneRetained %t, the retained record was found: %t", isMarked, found)
+		}
+	}
 }

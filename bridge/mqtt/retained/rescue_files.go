@@ -67,7 +67,8 @@ func (r *rescueFiles) read(fn func(*rescueFile)) error {
 			continue
 		}
 		f, readErr := readRescueFile(filepath.Join(r.dir, e.Name()))
-		if err = errors.Join(err, readErr); readErr == nil {
+		err = errors.Join(err, readErr)
+		if readErr == nil {
 			fn(f)
 		}
 	}

@@ -1,3 +1,4 @@
+// Package tailtest provides retained messages for the tests of their readers.
 package tailtest
 
 import (

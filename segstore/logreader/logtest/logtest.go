@@ -1,5 +1,5 @@
-// Package tailtest provides an in-memory log and retained messages for the tests of their readers.
-package tailtest
+// Package logtest provides an in-memory log for the tests of its readers.
+package logtest
 
 import (
 	"sort"
@@ -18,6 +18,7 @@ type Log struct {
 	batches    [][]byte
 	ends       []int64 // the offset after each batch
 	start, end int64
+	lost       map[int]bool // by index in batches
 	err        error
 	readBytes  int
 }
@@ -54,6 +55,21 @@ func (l *Log) DeleteBefore(offset int64) {
 	l.start = offset
 }
 
+// Lose makes the batch that contains offset unreadable for good, as a bad disk does.
+func (l *Log) Lose(offset int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.lost == nil {
+		l.lost = map[int]bool{}
+	}
+	l.lost[l.find(offset)] = true
+}
+
+// find returns the index of the batch that contains offset.
+func (l *Log) find(offset int64) int {
+	return sort.Search(len(l.ends), func(i int) bool { return l.ends[i] > offset })
+}
+
 // Fail makes all reads return err, or succeed again if it is nil.
 func (l *Log) Fail(err error) {
 	l.mu.Lock()
@@ -85,7 +101,8 @@ func (l *Log) HighWatermark() int64 {
 // Watch implements fanout.Log. The channel is never signaled.
 func (l *Log) Watch() (<-chan struct{}, func()) { return nil, func() {} }
 
-// Read implements fanout.Log. It returns segstore.ErrOffsetOutOfRange, or the error set by Fail.
+// Read implements fanout.Log. It returns segstore.ErrOffsetOutOfRange, a *segstore.CorruptError, or the error set
+// by Fail.
 func (l *Log) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -95,8 +112,13 @@ func (l *Log) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	if offset < l.start || offset > l.end {
 		return buf, segstore.ErrOffsetOutOfRange
 	}
+	first := l.find(offset)
+	if l.lost[first] {
+		return buf, &segstore.CorruptError{FirstOffset: offset, LastOffset: l.ends[first] - 1, Cause: batch.ErrChecksum}
+	}
 	size := 0
-	for _, b := range l.batches[sort.Search(len(l.ends), func(i int) bool { return l.ends[i] > offset }):] {
+	for i := first; i < len(l.batches) && !l.lost[i]; i++ {
+		b := l.batches[i]
 		if size > 0 && size+len(b) > maxSize {
 			break
 		}
