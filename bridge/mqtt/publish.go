@@ -10,15 +10,88 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// noWait is an already canceled context. It makes an Appender return an error instead of waiting for buffer
-// space.
-var noWait = func() context.Context {
-	ctx, cancel := context.WithCancel(context.Background())
-	cancel()
-	return ctx
-}()
+// This file takes a client's PUBLISH to the log and to the subscribers, and decides how it is acknowledged.
+//
+// # From PUBLISH to PUBACK
+//
+//  1. The packet is decoded. A QoS 1 or 2 message gets an entry in the client's ack queue, identified by seq
+//     (publish). If the queue is at the Receive Maximum, the connection stops reading until there is space.
+//  2. The topic's route selects a partition, and the message becomes a record (submit).
+//  3. The Appender copies the record and returns (store). The connection goes on to the next packet, so many
+//     messages of one client can share a commit.
+//  4. When the record is committed, the Appender calls conn.Complete, which settles the entry. Partitions commit
+//     independently, but acks must be in PUBLISH order, so an ack is queued only once all earlier entries are settled.
+//  5. After the last record of the commit, the Appender calls conn.Flush, and a writer sends the acks together.
+//
+// The ack is a PUBACK at QoS 1 and a PUBREC at QoS 2; incoming.go has the rest of QoS 2. A QoS 0 message has
+// no entry and no ack, but it is stored like any other.
+//
+// # Three ways to the subscribers
+//
+//	                                                     way            reaches
+//	submit ─┬─ QoS 0 ──────────────────────────────────▶ early          caught-up subscribers on this gateway
+//	        └─▶ store ─┬─ committed ───────────────────▶ from the log   all subscribers
+//	                   └─ disk full, QoS 0 or 1 ───────▶ unstored       caught-up subscribers on all gateways
+//
+// From the log is the normal way. Nothing here calls the subscribers: on every gateway, package fanout reads the
+// committed records. This is the only way that delivers at QoS 1 or 2, or reaches a subscriber that is behind or
+// offline.
+//
+// Early delivery spares a QoS 0 message the wait for its commit. The message is offered before it is stored, and
+// whether or not that succeeds.
+//
+// Unstored delivery keeps the site's devices talking to each other when the backlog has filled a disk, which can
+// last for weeks. A live copy, which is the message in memory, takes the place of the record. It is delivered at
+// QoS 0, and retained if it has that flag. If the Appender or the client's disk quota rejects the record at once, the
+// copy is made then (publishUnstored). But the partition's leader may reject it later, or be unable to commit it,
+// and by then the packet is gone. So while a disk may be full, the copy is made beforehand and kept in a watchList
+// until the result is known (store).
+//
+// A QoS 0 message can take several ways, and the fan-out delivers it to each subscriber only once. A QoS 1
+// message that was delivered unstored arrives again from the log, once its publisher has resent it and there is
+// space. QoS 2 allows no such duplicate, so it only ever comes from the log.
+//
+// # Messages that are not stored
+//
+//	cause                                   QoS 0                        QoS 1 and 2
+//	invalid packet                          connection closed            connection closed
+//	an invalid packet, repeated             rejected                     rejected
+//	too large, no route, not permitted      rejected                     rejected
+//	disk full, or quota used up             dropped, but goes unstored   deferred; QoS 1 also goes unstored
+//	no buffer space in the Appender         dropped, unless it is large  the connection waits
+//	other errors, such as too few replicas  dropped                      deferred
+//
+// A rejected message goes to the stream for rejected messages instead of its own (rejectMessage). At QoS 1 and 2
+// it is then acknowledged, in MQTT 5 with an error code, because the client would otherwise resend it forever.
+//
+// A deferred message is not acknowledged (deferAck). Clients resend only when they reconnect, so the connection is
+// closed after Limits.ResendDelay. Until then, the client's later QoS 1 and 2 messages for that partition are
+// deferred too, to keep them in order. While the disk is full, a client that the site depends on stays connected
+// (shouldResend). If a record fails after the Appender has accepted it, later ones may already be on their way, so the
+// connection is closed without that delay (conn.Complete).
+//
+// # Goroutines and locks
+//
+// Every function in this file runs on the connection's serving goroutine, and is called with no lock held. That
+// goroutine alone uses the scratch memory, the route cache and reliableCount.
+//
+//	goroutine           does                                    holding
+//	serving             adds, settles and defers entries        conn.mu, which it releases while it waits for acks
+//	                    queues an early message                 the fan-out's read lock
+//	                    queues a live copy                      unstored.mu
+//	                    calls the Appender, which may block     nothing
+//	Appender, per lane  Complete, Flush                         conn.mu
+//	                    queues or frees a watched copy          watchList.mu, then unstored.mu; so does the list's timer
+//	writer              writes the acks                         conn.mu to take the output, nothing while it waits
+//	runUnstored         hands live copies to the fan-out        the fan-out's read lock
+//	                    and relays them to other gateways       nothing
+//	fan-out tail        delivers, in all three ways             the fan-out's read lock, then the subscriber's conn.mu
+//
+// A publisher thus never waits for a slow subscriber. Nobody waits for the disk or the network while holding
+// conn.mu, because a Complete that blocked on it would delay the acks of all clients.
 
-// publish handles a PUBLISH. An error closes the connection.
+// publish handles a PUBLISH. An error closes the connection. A message that is rejected, deferred or dropped is not
+// an error.
 func (c *conn) publish(h packet.Header, body []byte) error {
 	if c.scratch == nil {
 		c.scratch = c.s.scratch.Get().(*scratch)
@@ -26,6 +99,7 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 	p := &c.scratch.publish
 	decodeErr := c.decode(p, h, body)
 	if decodeErr != nil {
+		// Closing the connection does not help if the client resends the same packet each time; see invalid.go.
 		if !c.isTolerated(decodeErr, p, h, body) {
 			return decodeErr
 		}
@@ -38,11 +112,15 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 	c.activity.levels |= 1 << p.QoS
 	c.s.count.received[p.QoS].Inc()
 	c.s.count.receivedBytes.Add(len(p.Payload))
+
+	// If this packet was read late, the client may have resent it to another gateway. Only QoS 2 forbids storing both.
 	if p.QoS == 2 {
 		if err := c.checkNotMoved(); err != nil {
 			return err
 		}
 	}
+	// Even a message that will be rejected needs an entry, so that its ack does not overtake earlier ones. A
+	// retransmission of a message that is still in flight gets none, since the original is stored and acknowledged.
 	var seq uint64
 	if p.QoS > 0 {
 		var isNew bool
@@ -51,25 +129,22 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 			return err
 		}
 	}
-	if decodeErr != nil {
-		c.rejectMessage(p, decodeErr, len(p.Payload)+h.Length-len(body), seq)
-		return nil
-	}
-	if limit := c.s.limits.PayloadBytes; limit > 0 && len(p.Payload) > limit {
+
+	switch maxPayload := c.s.limits.PayloadBytes; {
+	case decodeErr != nil:
+		unread := h.Length - len(body) // only the start of an oversized packet is kept
+		c.rejectMessage(p, decodeErr, len(p.Payload)+unread, seq)
+	case maxPayload > 0 && len(p.Payload) > maxPayload:
 		c.rejectMessage(p, errPayloadTooLarge, len(p.Payload), seq)
-		return nil
-	}
-	if c.s.config.Origin.IsOwn(p) {
+	case c.s.config.Origin.IsOwn(p):
+		// This site drained the message, and a client has brought it back. Stored again, it would circle forever.
 		c.s.count.loopedBack.Inc()
 		c.settle(p, seq, packet.Success)
-		return nil
+	case p.QoS == 0:
+		c.publishQoS0(p)
+	default:
+		c.publishReliable(p, seq)
 	}
-	d := c.routeCache.find(p.Topic, c.router, c.client)
-	if p.QoS == 0 {
-		c.appendQoS0(d, p)
-		return nil
-	}
-	c.append(d, p, seq)
 	return nil
 }
 
@@ -77,7 +152,7 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 func (c *conn) decode(p *packet.Publish, h packet.Header, body []byte) error {
 	err := p.Decode(c.version, h.Flags, body)
 	switch {
-	case h.Truncated:
+	case h.Truncated: // comes first, because the missing end may be the cause of err
 		return c.tooLarge(h)
 	case err != nil:
 		return err
@@ -87,25 +162,38 @@ func (c *conn) decode(p *packet.Publish, h packet.Header, body []byte) error {
 	return c.aliases.resolve(p, (*budget)(c))
 }
 
+// ---- What the publisher is told ----
+
+// noWait is an already canceled context. It makes an Appender return an error instead of waiting for buffer
+// space.
+var noWait = func() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}()
+
 // qos0WaitBytes is the payload size at which a QoS 0 message waits for memory, like QoS 1 and 2 messages do. A
 // few images are enough to fill the memory for uncommitted records, and the next one would otherwise be
 // dropped.
 const qos0WaitBytes = 256 << 10
 
-// appendQoS0 appends a QoS 0 message. If the message cannot be stored right now, it is dropped and
-// counted.
-func (c *conn) appendQoS0(d *destination, p *packet.Publish) {
+// publishQoS0 submits a QoS 0 message. Its publisher never resends it, so if it cannot be stored right now, it is
+// dropped and counted.
+func (c *conn) publishQoS0(p *packet.Publish) {
+	d := c.routeCache.find(p.Topic, c.router, c.client)
 	done := ingest.Completion((*qos0Completion)(c.s))
 	if p.Retain {
+		// A SUBSCRIBE that follows must find this message retained, but has no ack to wait for; see awaitPublished.
 		done = c.expectRetained()
 	}
+	// Waiting for buffer space would also hold up the client's next messages, and their early delivery.
 	ctx := noWait
 	if len(p.Payload) >= qos0WaitBytes {
 		ctx = c.ctx
 	}
-	err := c.appendTo(ctx, d, p, done, 0)
+	err := c.submit(ctx, d, p, done, 0)
 	if err != nil && p.Retain {
-		done.Complete(0, 0, nil) // the error is counted below
+		done.Complete(0, 0, nil) // the Appender won't end that wait; nil, because the error is counted below
 	}
 	switch {
 	case err == nil:
@@ -117,24 +205,32 @@ func (c *conn) appendQoS0(d *destination, p *packet.Publish) {
 	}
 }
 
-// append passes a QoS 1 or 2 message to the Appender. The result settles entry seq in the ack queue.
-func (c *conn) append(d *destination, p *packet.Publish, seq uint64) {
-	if err := c.deferred.cause(d.partition); err != nil && (p.QoS == 2 || !errors.Is(err, ingest.ErrFull)) { // otherwise, subscribers still receive it now
-		c.deferAck(d, seq, err)
-		return
+// publishReliable submits a QoS 1 or 2 message. Whatever happens to it, entry seq of the ack queue is settled, either
+// here or by a Completion.
+func (c *conn) publishReliable(p *packet.Publish, seq uint64) {
+	d := c.routeCache.find(p.Topic, c.router, c.client)
+	// Once a message is deferred, storing a later one in its partition would put that ahead of the resend. But a
+	// message that subscribers can get unstored must go on to submit, where store rejects it for the same cause.
+	if cause := c.deferred.cause(d.partition); cause != nil {
+		if goesUnstored := mayGoUnstored(p) && errors.Is(cause, ingest.ErrFull); !goesUnstored {
+			c.deferAck(d, seq, cause)
+			return
+		}
 	}
 	done := ingest.Completion(c)
-	if p.QoS == 2 && c.expiry != 0 {
+	if c.isRecoverable(p) {
+		// The session must say where to search before the record can be in the log.
 		if d.route != nil && c.incoming.addSearchStart(d.partition, c.s) {
 			c.saveSession()
 		}
-		done = qos2Completion{c}
+		done = qos2Completion{c} // it keeps the record from arriving after that search
 	}
+	// The exception to step 4: a stream can be configured to trade durability for latency.
 	ackImmediately := d.route != nil && d.route.Acks == metadata.AcksNone
 	if ackImmediately {
 		done = nil
 	}
-	switch err := c.appendTo(c.ctx, d, p, done, seq); {
+	switch err := c.submit(c.ctx, d, p, done, seq); {
 	case err == nil && ackImmediately:
 		c.settle(p, seq, packet.Success)
 	case err == nil: // Complete settles it
@@ -145,60 +241,97 @@ func (c *conn) append(d *destination, p *packet.Publish, seq uint64) {
 	}
 }
 
-// appendTo converts p to a record and passes it to the Appender.
-func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, done ingest.Completion, seq uint64) error {
+// isRecoverable reports whether p must be stored only once even if this gateway fails. That takes a session, in
+// which the client resends p to another gateway, which first searches the log for it; see incoming.go.
+func (c *conn) isRecoverable(p *packet.Publish) bool { return p.QoS == 2 && c.expiry != 0 }
+
+// ---- The three ways to the subscribers ----
+
+// submit turns p into a record, and starts it on each way that applies. If it returns nil, the Appender has the
+// record and will report the result to done, which may be nil. Otherwise the record is not stored and done is not
+// called, although subscribers may still receive the message early or unstored.
+func (c *conn) submit(ctx context.Context, d *destination, p *packet.Publish, done ingest.Completion, seq uint64) error {
+	// These checks come first, because such a message must not reach subscribers in any way.
 	if d.route == nil {
 		return d.rejection()
 	}
 	if c.permissions != nil && !c.permissions.MayPublish(d.topic) {
 		return errDenied
 	}
-	client := ""
-	if c.noLocal || d.route.AddsClient {
-		client = c.client
-	}
-	m := &c.scratch.mapper
-	opts := c.router.recordOptions(d, client, c.owner().ProvenUser())
-	opts.Principal = c.principal
-	opts.MayBeCopy = !p.Properties.Empty() && c.mayMirror()
-	if p.QoS == 2 && c.expiry != 0 {
-		opts.Client = c.client
-		opts.Number = c.incoming.lastNumber()
-		opts.Numbered = true
-	}
-	r := m.ToRecord(p, &opts, c.clock.lastRead)
-	if m.Dropped > 0 {
-		c.s.count.reservedNames.Add(m.Dropped)
-	}
-	if p.QoS == 0 {
-		c.s.fanout.PublishEarly(d.partition, d.topic, r, d.reliableBefore != c.reliableCount)
-		d.reliableBefore = c.reliableCount
-	} else {
-		c.reliableCount++
-	}
+	r := c.toRecord(d, p)
+	// Such messages still get through when the backlog has filled the disk, so their publisher is worth keeping
+	// connected then. The Load saves an atomic write per message.
 	if (p.QoS == 0 || d.route.Local) && !c.usedLocally.Load() {
 		c.usedLocally.Store(true)
 	}
+
+	// Early. This precedes store, so that the fan-out knows the message by the time it reads the record.
+	if p.QoS == 0 {
+		c.publishEarly(d, r)
+	} else {
+		c.reliableCount++
+	}
+	// From the log, or unstored if the disk later turns out to be full.
 	err := c.store(ctx, d, p, r, done, seq)
-	if c.s.detectFull(err) && p.QoS < 2 {
-		c.awaitWatched(d.partition)
-		c.s.publishUnstored(c.liveCopyOf(d, p, r))
+	// Unstored. detectFull comes first, since a rejection at any QoS makes the server watch the next records.
+	if c.s.detectFull(err) && mayGoUnstored(p) {
+		c.publishUnstored(d, p, r)
 	}
 	return err
 }
 
-// store passes p's record to the Appender, unless an earlier message was deferred or the client has exhausted
-// its disk quota.
-func (c *conn) store(ctx context.Context, d *destination, p *packet.Publish, r *batch.Record, done ingest.Completion, seq uint64) error {
-	if err := c.deferred.cause(d.partition); err != nil && p.QoS > 0 {
-		return err
+// toRecord returns the record for p. It shares memory with the packet and the scratch, so whatever keeps it
+// beyond this PUBLISH must copy it.
+func (c *conn) toRecord(d *destination, p *packet.Publish) *batch.Record {
+	client := ""
+	if c.noLocal || d.route.AddsClient { // for No Local, the fan-out has only the record to tell who published it
+		client = c.client
 	}
-	if !d.route.Local && !c.s.config.DiskQuota.Take(c.principal, c.client, p.Size(packet.V5)) {
+	opts := c.router.recordOptions(d, client, c.owner().ProvenUser())
+	opts.Principal = c.principal
+	// The mark of a replayed message hides it from subscribers, so only a mirror may set it. The mark is a property,
+	// so most messages need no ACL check.
+	opts.MayBeCopy = !p.Properties.Empty() && c.mayMirror()
+	if c.isRecoverable(p) { // the search recognizes the record by these
+		opts.Client = c.client
+		opts.Number = c.incoming.lastNumber()
+		opts.Numbered = true
+	}
+	m := &c.scratch.mapper
+	r := m.ToRecord(p, &opts, c.clock.lastRead)
+	if m.Dropped > 0 {
+		c.s.count.reservedNames.Add(m.Dropped)
+	}
+	return r
+}
+
+// publishEarly offers a QoS 0 message to this gateway's subscribers ahead of its commit.
+func (c *conn) publishEarly(d *destination, r *batch.Record) {
+	// QoS 1 and 2 messages wait for their commit, so this one could overtake any that the client has published since
+	// the topic's last QoS 0 message. The fan-out then holds it back, and subscribers get it from the log.
+	mayOvertake := d.reliableBefore != c.reliableCount
+	c.s.fanout.PublishEarly(d.partition, d.topic, r, mayOvertake)
+	d.reliableBefore = c.reliableCount
+}
+
+// store passes p's record to the Appender, and watches it if the disk may be full. It returns an error if the record
+// was not accepted, which wraps ingest.ErrFull if the disk is full for this client.
+func (c *conn) store(ctx context.Context, d *destination, p *packet.Publish, r *batch.Record, done ingest.Completion, seq uint64) error {
+	// See publishReliable. A QoS 0 message is never resent, so making it wait its turn would lose it.
+	if cause := c.deferred.cause(d.partition); cause != nil && p.QoS > 0 {
+		return cause
+	}
+	// The quota keeps one client from taking all of the backlog's space. A local stream is not drained, and has
+	// reserved space that the backlog can't fill, so it needs neither a quota nor watching.
+	joinsBacklog := !d.route.Local
+	if joinsBacklog && !c.s.config.DiskQuota.Take(c.principal, c.client, p.Size(packet.V5)) {
 		return errDiskQuota
 	}
 	from := ingest.Sender{Principal: c.principal, Client: c.client}
+	// Copying every message is too expensive for normal operation. If a record that is not watched is rejected later,
+	// it is not delivered unstored.
 	var live *liveCopy
-	if p.QoS < 2 && !d.route.Local && c.s.mayBeFull() {
+	if joinsBacklog && mayGoUnstored(p) && c.s.mayBeFull() {
 		live = c.liveCopyOf(d, p, r)
 	}
 	if live == nil {
@@ -207,29 +340,37 @@ func (c *conn) store(ctx context.Context, d *destination, p *packet.Publish, r *
 	if c.watching == nil {
 		c.watching = &watchList{handler: c.s, waiter: c}
 	}
-	w := c.watching.add(live, done)
-	err := c.s.config.Appender.AppendFrom(ctx, from, d.partition, r, w, seq)
+	// The result may arrive before AppendFrom returns, so the record must be in the list first.
+	watchedDone := c.watching.add(live, done)
+	err := c.s.config.Appender.AppendFrom(ctx, from, d.partition, r, watchedDone, seq)
 	if err != nil {
-		c.watching.end(w, false)
+		c.watching.end(watchedDone, false) // if the disk is full, submit delivers the message after the earlier ones
 	}
 	return err
 }
 
-// awaitWatched keeps an unstored message from overtaking the client's earlier records in the same partition.
-// It waits for their results, and delivers their live copies if the results do not arrive in time.
-func (c *conn) awaitWatched(p metadata.PartitionID) {
-	if c.watching == nil || !c.watching.has(p) {
-		return
+// mayGoUnstored reports whether p may be delivered without a record. Its resend would be a duplicate, which QoS 2
+// forbids.
+func mayGoUnstored(p *packet.Publish) bool { return p.QoS < 2 }
+
+// publishUnstored queues a message for the subscribers on all gateways, after a full disk has rejected its record.
+func (c *conn) publishUnstored(d *destination, p *packet.Publish, r *batch.Record) {
+	// It must not overtake the client's earlier records in the partition, so it waits for their results. Those may
+	// not come while the followers are full too. After commitWait, their live copies therefore go first.
+	if c.watching != nil && c.watching.has(d.partition) {
+		c.mu.Lock()
+		c.awaitAcksBriefly(func() bool { return c.watching.has(d.partition) && c.checkStop() == nil })
+		c.mu.Unlock()
+		c.watching.deliver(func(id metadata.PartitionID) bool { return id == d.partition })
 	}
-	c.mu.Lock()
-	c.awaitAcksBriefly(func() bool { return c.watching.has(p) && c.checkStop() == nil })
-	c.mu.Unlock()
-	c.watching.deliver(func(other metadata.PartitionID) bool { return other == p })
+	c.s.publishUnstored(c.liveCopyOf(d, p, r))
 }
 
+// liveCopyOf returns a live copy of p. It returns nil if there is no memory for one, or if p is a replayed message.
 func (c *conn) liveCopyOf(d *destination, p *packet.Publish, r *batch.Record) *liveCopy {
 	if p.QoS == 0 {
 		return c.s.newLiveCopy(d, r, nil)
 	}
+	// The client resends the message until it is stored. The ID keeps subscribers from getting it on every try.
 	return c.s.newLiveCopy(d, r, &publishID{c.client, c.verifiedUser(), p.PacketID})
 }

@@ -14,11 +14,8 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// Local publish/subscribe must keep working regardless of the backlog. When a message is rejected because the
-// disk is full, it is therefore still delivered at QoS 0 to the connected subscribers on all gateways, and it
-// is still retained. Its publisher gets no ack. A QoS 0 message never reaches the upstream. A QoS 1 message
-// is stored when its publisher resends it, and subscribers then receive it a second time, which QoS 1 allows.
-// A QoS 2 message must not be duplicated, so it has to wait.
+// This file delivers the messages that a full disk has rejected, so that local publish/subscribe keeps working
+// regardless of the backlog. publish.go explains when a message takes this way.
 //
 //	conn ─▶ Appender ─ErrFull─▶ unstored.queue ─▶ fan-out here, Retained, Site.Relay ─▶ fan-out at other gateways
 
@@ -67,7 +64,8 @@ func (s *Server) newLiveCopy(d *destination, r *batch.Record, id *publishID) *li
 		return nil
 	}
 	m := record.FromRecord(metadata.PartitionID{}, r, d.topic)
-	if m.QoS = 0; !s.memory.queues.Reserve(m.Size) {
+	m.QoS = 0
+	if !s.memory.queues.Reserve(m.Size) {
 		return nil
 	}
 	return &liveCopy{message: m, partition: d.partition, id: id}
