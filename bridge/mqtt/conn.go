@@ -22,6 +22,9 @@ import (
 	"cistern/gossip/base/quota"
 )
 
+// This file holds the state of a connection, and decides how long a read from it may take. serve.go has the loop
+// that handles its packets, and end.go its teardown.
+
 // conn is one client's connection. It accounts for most of an idle client's memory, so small fields are
 // grouped to avoid padding. On 64-bit systems, it just fits the allocator's 1,024-byte size class.
 //
@@ -138,12 +141,14 @@ func newConn(s *Server, nc net.Conn, l *listener) *conn {
 	c.socket, c.plainTCP = progress.Socket(nc)
 	c.copies = uint8(copiesOf(nc))
 	c.clock.handshakeDeadline = time.Now().Add(s.limits.ConnectTimeout)
+	// After a crash, QoS 2 records are recognized by client ID and number. A random start keeps the records of an
+	// earlier session with the same client ID from matching.
 	c.incoming.startAt(rand.Uint32())
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.changed.L = &c.mu
-	c.in = packet.NewReader((*connReader)(c), maxConnectBytes, (*budget)(c))
+	c.in = packet.NewReader((*connReader)(c), maxConnectBytes, (*budget)(c)) // a low limit until the client is known
 	c.activity.begin(time.Since(s.startTime))
-	c.clientLimits.set(&packet.Properties{})
+	c.clientLimits.set(&packet.Properties{}) // the defaults, until the CONNECT has been read
 	c.slot = s.connectionTable(l).Add(addressOf(nc.RemoteAddr()), c.evictOverLimit)
 	return c
 }
@@ -153,11 +158,25 @@ func newConn(s *Server, nc net.Conn, l *listener) *conn {
 func (c *conn) renewContext() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.ended.Load() {
+	if !c.ended.Load() { // an ended connection must keep its canceled context
 		c.cancel()
 		c.ctx, c.cancel = context.WithCancel(context.Background())
 	}
 }
+
+// ---- The read deadline ----
+//
+// Four time limits share the socket's read deadline (deadline). When a read times out, checkDeadline works out
+// which of them has passed:
+//
+//	handshake   no CONNECT within Limits.ConnectTimeout                 closes the connection
+//	keep alive  no input for 1.5 times the client's keep alive          closes it
+//	packet      an incomplete packet stalls for Limits.PacketTimeout    closes it
+//	idle        no input for now                                        frees its goroutine and buffer
+//
+// A timeout is thus a signal, and usually not an error. Two rules keep a working client from being disconnected.
+// Time in which the gateway did not read is not held against it (restartKeepAlive, hasLateInput). And on a slow link,
+// progress in a transfer counts as a sign of life, even if no packet is completed (received, updateProgress).
 
 // readClock holds the times that determine the read deadline.
 type readClock struct {
@@ -194,6 +213,7 @@ func (c *conn) markIfOverdue(now time.Time) {
 		c.clock.overdue = true
 		return
 	}
+	// Another gateway waits for settleDelay before it searches the log, so a shorter gap does no harm.
 	longGap := gap >= settleDelay && !c.clock.lastRead.IsZero()
 	if site := c.s.config.Site; longGap && site != nil && site.WasDisconnected(c.clock.lastRead) {
 		c.clock.overdue = true
@@ -206,6 +226,7 @@ func (r *readClock) received(now time.Time, n int, crowded bool) {
 		r.reads = 0
 	}
 	r.reads = min(r.reads+1, busyReads)
+	// On a crowded server, others are waiting for a turn, so even a busy connection does not wait for more input.
 	r.idleAt = now
 	if r.reads == busyReads && !crowded {
 		r.idleAt = now.Add(idleAfter)
@@ -213,6 +234,7 @@ func (r *readClock) received(now time.Time, n int, crowded bool) {
 	r.lastRead = now
 	r.turnLeft = max(0, r.turnLeft-int32(n))
 	r.packetBytes += n
+	// If a packet's length is wrong, the client's pings look like more of it. A trickle must not count as progress.
 	if r.packetSince.IsZero() || r.packetBytes >= progress.MinBytes {
 		r.packetSince = now
 		r.packetBytes = 0
@@ -227,42 +249,44 @@ func (r *readClock) received(now time.Time, n int, crowded bool) {
 // A large packet in either direction may stall for Limits.WriteTimeout, even if the keep alive is shorter. Such
 // a packet fills the queues of a slow link, and TCP backs off for seconds after a loss.
 func (c *conn) updateProgress(now time.Time) {
-	k := &c.clock
+	clock := &c.clock
 	tcp := progress.Of(c.net)
 	if at := c.chunkWrittenAt.Swap(0); at != 0 {
-		k.largeAt = time.Duration(at)
+		clock.largeAt = time.Duration(at)
 	}
 	var largeAt time.Time
-	if k.largeAt != 0 {
-		largeAt = c.s.startTime.Add(k.largeAt)
+	if clock.largeAt != 0 {
+		largeAt = c.s.startTime.Add(clock.largeAt)
 	}
-	if c.socket == nil {
+	if c.socket == nil { // no TCP statistics, but a write to a pipe returns only once it has been read
 		tcp.SentAt = largeAt
 	}
-	sendsLarge := largeAt.After(k.lastRead.Add(-c.s.limits.WriteTimeout))
+	sendsLarge := largeAt.After(clock.lastRead.Add(-c.s.limits.WriteTimeout))
 	behind := tcp.Pending > chunkBytes
-	last := k.lastRead
-	transferring := sendsLarge || behind || k.wasBehind
+	last := clock.lastRead
+	// wasBehind covers a transfer that has ended since the last call: it may have kept the client from sending until then.
+	transferring := sendsLarge || behind || clock.wasBehind
 	if transferring && tcp.SentAt.After(last) {
 		last = tcp.SentAt
 	}
 	if tlsConnOf(c.net) != nil && tcp.ReceivedAt.After(last) { // reads return only complete TLS records
 		last = tcp.ReceivedAt
 	}
-	if (sendsLarge && tcp.Pending > 0) || c.in.Buffered() >= progress.MinBytes {
+	inLargePacket := (sendsLarge && tcp.Pending > 0) || c.in.Buffered() >= progress.MinBytes
+	if inLargePacket { // the deadline adds keepAlive, so this moves it to at most WriteTimeout after the last progress
 		last = last.Add(max(0, min(c.s.limits.WriteTimeout-c.keepAlive, now.Sub(last))))
 	}
 	if tcp.Pending == 0 {
-		k.largeAt = 0
+		clock.largeAt = 0
 	}
-	k.lastProgress = last.Sub(c.s.startTime)
-	k.wasBehind = behind
+	clock.lastProgress = last.Sub(c.s.startTime)
+	clock.wasBehind = behind
 }
 
 // keepAliveDeadline returns the time at which a client with a keep alive is considered dead.
 func (c *conn) keepAliveDeadline() time.Time {
-	if k := &c.clock; k.lastProgress > max(0, k.lastRead.Sub(c.s.startTime)) {
-		return c.s.startTime.Add(k.lastProgress + c.keepAlive)
+	if c.clock.lastProgress > max(0, c.clock.lastRead.Sub(c.s.startTime)) {
+		return c.s.startTime.Add(c.clock.lastProgress + c.keepAlive)
 	}
 	return c.clock.lastRead.Add(c.keepAlive)
 }
@@ -284,18 +308,18 @@ type connReader conn
 
 func (r *connReader) Read(p []byte) (int, error) {
 	c := (*conn)(r)
-	k := &c.clock
+	clock := &c.clock
 	wanted := c.deadline()
-	needsEarlier := !wanted.IsZero() && (k.armed.IsZero() || wanted.Before(k.armed))
-	if k.fired || needsEarlier {
+	needsEarlier := !wanted.IsZero() && (clock.armed.IsZero() || wanted.Before(clock.armed))
+	if clock.fired || needsEarlier {
 		c.net.SetReadDeadline(wanted) // the zero time clears an expired deadline
-		k.armed = wanted
-		k.fired = false
+		clock.armed = wanted
+		clock.fired = false
 	}
-	if c.checkStop() != nil { // wake was called before the deadline was set
+	if c.checkStop() != nil { // wake interrupts a read through the deadline, which may just have been overwritten
 		return 0, os.ErrDeadlineExceeded
 	}
-	if c.isTurnOver() { // leave the next packet in the socket
+	if c.isTurnOver() { // leave the next packet in the socket, where it costs no buffer while c waits for a turn
 		p = p[:min(len(p), c.in.Missing())]
 	}
 	n, err := c.net.Read(p)
@@ -303,7 +327,7 @@ func (r *connReader) Read(p []byte) (int, error) {
 		c.s.count.bytesIn.Add(n)
 		now := time.Now()
 		c.markIfOverdue(now)
-		k.received(now, n, c.isCrowded())
+		clock.received(now, n, c.isCrowded())
 		return n, nil
 	}
 	if err == nil {
@@ -314,9 +338,9 @@ func (r *connReader) Read(p []byte) (int, error) {
 
 // deadline returns the deadline for the next read, or zero.
 func (c *conn) deadline() time.Time {
-	k := &c.clock
-	if !k.handshakeDeadline.IsZero() {
-		return k.handshakeDeadline
+	clock := &c.clock
+	if !clock.handshakeDeadline.IsZero() { // unlike the others, it does not move with each read
+		return clock.handshakeDeadline
 	}
 	var first time.Time
 	earliest := func(t time.Time) {
@@ -327,11 +351,11 @@ func (c *conn) deadline() time.Time {
 	if c.keepAlive > 0 {
 		earliest(c.keepAliveDeadline())
 	}
-	if !k.packetSince.IsZero() {
-		earliest(k.packetSince.Add(c.s.limits.PacketTimeout))
+	if !clock.packetSince.IsZero() {
+		earliest(clock.packetSince.Add(c.s.limits.PacketTimeout))
 	}
-	if !k.idleAt.IsZero() {
-		earliest(k.idleAt)
+	if !clock.idleAt.IsZero() {
+		earliest(clock.idleAt)
 	}
 	return first
 }
@@ -348,9 +372,11 @@ var (
 // checkDeadline is called when a read times out. If it returns nil, serve continues. If it returns errIdle, c
 // now belongs to another goroutine.
 func (c *conn) checkDeadline(now time.Time) error {
-	k := &c.clock
-	k.fired = true
-	stuck := !k.packetSince.IsZero() && !now.Before(k.packetSince.Add(c.s.limits.PacketTimeout))
+	clock := &c.clock
+	clock.fired = true
+	stuck := !clock.packetSince.IsZero() && !now.Before(clock.packetSince.Add(c.s.limits.PacketTimeout))
+	// If input is waiting, the gateway was late and not the client. That does not excuse a stuck packet, or a client
+	// could keep one open by sending a byte now and then.
 	if !stuck && c.hasLateInput(now) {
 		mayPause := c.in.Buffered() == 0 || tlsConnOf(c.net) != nil // TLS records may never end where a packet does
 		if mayPause && c.isTurnOver() {
@@ -358,21 +384,24 @@ func (c *conn) checkDeadline(now time.Time) error {
 		}
 		return nil
 	}
+	// Looking for progress takes system calls, so it is done only when the client would otherwise be disconnected. It
+	// may move the deadline, which is therefore checked again below.
 	if c.keepAlive > 0 && !now.Before(c.keepAliveDeadline()) {
 		c.updateProgress(now)
 	}
 	switch {
-	case !k.handshakeDeadline.IsZero():
+	case !clock.handshakeDeadline.IsZero():
 		return &packet.Error{Reason: packet.MaximumConnectTime, Detail: "it sent no CONNECT"}
 	case c.keepAlive > 0 && !now.Before(c.keepAliveDeadline()):
-		if !k.packetSince.IsZero() {
+		if !clock.packetSince.IsZero() { // the operator needs to know that the client did send something
 			return errSilentInPacket
 		}
 		return &packet.Error{Reason: packet.KeepAliveTimeout, Detail: "it sent nothing for 1.5 times its keep alive"}
 	case stuck:
 		return errSlowPacket
-	case !k.idleAt.IsZero() && !now.Before(k.idleAt):
-		k.idleAt = time.Time{}
+	case !clock.idleAt.IsZero() && !now.Before(clock.idleAt):
+		clock.idleAt = time.Time{}
+		// In mid-packet, going idle frees no buffer, so it is worthwhile only if others need the turn.
 		if c.in.Buffered() == 0 || c.isCrowded() {
 			return c.goIdle()
 		}
