@@ -13,12 +13,24 @@ import (
 )
 
 // This file applies the result of a lookup to a flow, which then starts at a target, resumes there, or
-// resends records.
+// resends records. At the start of every attempt, locate takes these steps:
+//
+//  1. If the stream now goes to another topic, it first looks up what the previous one has (leavePreviousTopic).
+//  2. If the topic was deleted and recreated, the flow's records went with it, and are resent (leaveDeletedTopic).
+//  3. It looks up the flow itself, and moves the cursor forward past the records that are present, or back before
+//     those that the upstream has lost (continueNumbered, or continueUnnumbered without sequence numbers).
+//  4. It looks up the ranges that were drained earlier, and turns the lost ones into flows again (checkDrained).
+//
+// All of this precedes the attempt's first batch, because lost records must be resent ahead of newer ones. For the
+// same reason a step that finds a loss ends the attempt, with errCheckUpstream or errResendOlder.
+//
+// How far a lookup must look depends on who else may have sent the flow's records: the previous drainer, or the
+// original of a disk that was restored from an image. otherSenders tracks that, and doubtScope applies it.
 
 // locate implements [OpenOptions.Locate]. If it returns an error, the cursor is unaffected by any lookup that did
 // not finish.
 func (f *flow) locate(ctx context.Context, up Upstream) error {
-	f.lookupAt = time.Now()
+	f.lookupAt = time.Now() // a result is valid only as long as the upstream remembers producers; see isLookupStale
 	hasProducer := f.cursor.IsOpened() && !f.cursor.isUnnumbered()
 	if hasProducer && f.cursor.Target.isRedirectedTo(up.Target) && up.Reader != nil {
 		if err := f.leavePreviousTopic(ctx, up); err != nil || f.cursor.Position >= f.end {
@@ -53,15 +65,16 @@ func (f *flow) leavePreviousTopic(ctx context.Context, up Upstream) (err error) 
 	up.Target = f.cursor.Target
 	up.Reader, err = up.ReaderFor(ctx, up.Target)
 	l := &lookup{partition: f.partition, up: up}
+	// This result stands if the gateway no longer has access to the previous topic.
 	found := lookupResult{flowState: f.asRange(), unknown: true}
 	if err == nil {
 		found, err = f.continueNumbered(ctx, l)
 	}
 	switch {
-	case errors.Is(err, ErrTopicDeleted):
+	case errors.Is(err, ErrTopicDeleted): // it has no records, so none can become a duplicate
 	case err != nil && !errors.Is(err, ErrUnavailable):
 		return err
-	case found.unknown && found.InDoubt:
+	case found.unknown && found.InDoubt: // the lookup may not have run, or have relied on the sequence check
 		l.reportUnknown(&found, f.inheritedEnd)
 	}
 	return nil
@@ -86,7 +99,7 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, e
 	now := f.d.cfg.Now()
 	newTarget := true
 	switch {
-	case !r.IsOpened() || r.isUnnumbered():
+	case !r.IsOpened() || r.isUnnumbered(): // there are no sequence numbers to continue
 		r.Begin(now, l.up.Target, unknownOffset)
 	case r.Target.isRedirectedTo(l.up.Target) && r.First > r.Base:
 		// The flow has moved before, and may be returning. With its previous producer ID, the topic would expect
@@ -98,7 +111,7 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, e
 		newTarget = false
 	}
 	if newTarget {
-		r.From = r.Position
+		r.From = r.Position // the records before it went elsewhere, and must not count as lost here
 	}
 	d := f.doubtScope(r.Producer, l.up)
 	found, err := l.find(ctx, r, d)
@@ -111,6 +124,7 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, e
 	if l.hasReported && d.mayHaveCopy {
 		f.reportUnopened()
 	}
+	// The cursor now shows how far the previous drainer got, so deleted records beyond it were really missed.
 	if found.Producer == f.senders.predecessor && !found.unknown {
 		f.senders.mayBeAhead = false
 	}
@@ -119,7 +133,7 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, e
 	} else {
 		f.cursor = found.Cursor
 	}
-	if found.Position < r.Position {
+	if found.Position < r.Position { // acknowledged records are missing upstream
 		if found.unknown {
 			f.reportMissing(found.Position, r.Position, "records that the upstream had acknowledged were not found, but the search was incomplete")
 		} else {
@@ -127,11 +141,11 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, e
 		}
 		f.rewindTo(found.Cursor)
 		f.senders.mayBeAhead = found.unknown && !r.Anchored // an incomplete scan may just have missed them
-		f.sent = found.Position
-		return found, errCheckUpstream // older logs must be checked first
+		f.sent = found.Position                             // the lookup has dealt with the records beyond it, so they are no longer in doubt
+		return found, errCheckUpstream                      // older logs must be checked first
 	}
-	first := f.senders.lookedUp != found.Producer
-	if first && found.unknown && l.cannotIdentifyBatches() {
+	firstLookup := f.senders.lookedUp != found.Producer
+	if firstLookup && found.unknown && l.cannotIdentifyBatches() {
 		// The upstream recognizes a resent batch only if it has the same boundaries. We don't know which ones
 		// the previous process used, but if the records trickled in, they match those of the stored batches.
 		f.sizing.unmerged = MaxInFlight
@@ -140,7 +154,7 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, e
 	f.senders.unknownEnd = 0
 	if found.unknown {
 		f.senders.wasUnknown = true
-		f.senders.unknownEnd = d.end
+		f.senders.unknownEnd = d.end // omitRecords reports them if the producer ID changes before they are sent
 	}
 	if found.Position > r.Position {
 		f.saveLazily() // there may be no more records, and previous replicas free their logs based on the stored cursor
@@ -179,21 +193,25 @@ func (d *Drainer) isCutOff() bool { return d.cfg.CutOff != nil && d.cfg.CutOff()
 // flow's knowledge.
 func (f *flow) doubtScope(producer int64, up Upstream) doubtScope {
 	mayHaveCopy := !f.senders.noCopyAhead && f.end > f.resolvedEnd.Load()
-	first := producer != f.senders.lookedUp
-	unsettled := mayHaveCopy && (first || f.senders.wasUnknown)
+	firstLookup := producer != f.senders.lookedUp
+	unsettled := mayHaveCopy && (firstLookup || f.senders.wasUnknown) // one conclusive lookup per producer ID is enough
 	d := doubtScope{end: f.sent, knownSent: f.seqErrors.pending, mayHaveCopy: mayHaveCopy}
+	// A copy of the disk or the previous drainer may have sent any record that this process inherited.
 	if unsettled || producer == f.senders.predecessor {
 		d.end = max(d.end, f.inheritedEnd)
 	}
+	// A lease that was held, or that is ahead of the cursor, is another gateway's trace.
 	if e := up.Lease; e != nil && (e.Holder != "" || e.Position > f.cursor.Position) {
 		d.knownSent = true
 	}
+	// That sender may be active now, and have newer records too. A gateway that is cut off from its site can't know
+	// whether another has taken over, and must assume so.
 	if d.knownSent || f.d.isCutOff() {
 		d.end = f.log.EndOffset()
 	}
 	d.end = min(d.end, f.end)
 	d.onlyOwn = d.end <= f.sent && producer == f.senders.acked && !d.knownSent
-	d.mayBeEarlier = d.knownSent || (mayHaveCopy && first)
+	d.mayBeEarlier = d.knownSent || (mayHaveCopy && firstLookup)
 	return d
 }
 
@@ -229,6 +247,7 @@ func (f *flow) onAck() {
 		return
 	}
 	f.senders.noCopyAhead = true
+	// In strict order, a copy that did not get past this record has not started on the later flows either.
 	if f.isStrict() && !f.hasRunAhead {
 		f.mu.Lock()
 		end := f.unknownEnd
@@ -252,7 +271,7 @@ func (f *flow) continueUnnumbered(ctx context.Context, l *lookup) error {
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case err != nil:
+		case err != nil: // this mode allows duplicates, so a failed lookup is no reason to stop
 			f.logger.Warn("can't look up which records arrived before the mode was changed", "target", l.up.Target.String(), "error", err)
 		case found.Position > f.cursor.Position:
 			f.cursor = found.Cursor
@@ -272,13 +291,13 @@ func (f *flow) continueUnnumbered(ctx context.Context, l *lookup) error {
 func (f *flow) setCursor(c Cursor) {
 	before := f.cursor
 	f.cursor = c
-	if !before.IsOpened() {
+	if !before.IsOpened() { // nothing was sent
 		return
 	}
 	if before.Target != c.Target {
 		f.logger.Warn("the uplink leads to another cluster or topic", "target", c.Target.String(), "cluster", c.Target.Cluster,
 			"previous", before.Target.String(), "previous_cluster", before.Target.Cluster, "position", before.Position)
-		f.seqErrors = sequenceErrors{}
+		f.seqErrors = sequenceErrors{} // they say nothing about the new target
 		f.reportMovedOrphan()
 	}
 	f.markSentDrained(before)
@@ -318,16 +337,19 @@ func (f *flow) leaveDeletedTopic(ctx context.Context, l *lookup) error {
 		f.rewindTo(front.Cursor)
 		return errCheckUpstream
 	}
+	// The new topic has the records from s.first on, under the old producer ID, so the flow keeps that ID. The records
+	// before them become a range of their own, and arrive out of order.
 	f.reportDuplicates(s.first, s.next, DoubtRecreated)
 	f.clearLastAcked()
 	f.cursor.Target = l.up.Target
 	f.cursor.First = s.first
 	s.moveCursor(&f.cursor)
-	if front.End = min(s.first, f.end); front.Position >= front.End {
+	front.End = min(s.first, f.end)
+	if front.Position >= front.End {
 		return nil
 	}
 	if err := f.resend([]flowState{front}, front.End); err != nil {
-		f.cursor = r.Cursor
+		f.cursor = r.Cursor // so that the next attempt notices the new topic again, and does not forget the front
 		return err
 	}
 	return errResendOlder
@@ -370,6 +392,7 @@ func (f *flow) checkDrained(ctx context.Context, l *lookup, intactBelow int64) e
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+	// With live_first, two flows get here concurrently, and only one may turn a lost range into a flow.
 	select {
 	case f.checking <- struct{}{}:
 		defer func() { <-f.checking }()
@@ -381,10 +404,12 @@ func (f *flow) checkDrained(ctx context.Context, l *lookup, intactBelow int64) e
 	f.mu.Unlock()
 	var lost []flowState
 	var intact int64 // intactBelow as established by the ranges after r
+	// Newest first, so that one range that is intact can vouch for all that the upstream stored before it.
 	for _, r := range slices.Backward(drained) {
-		if r.End <= f.from {
+		if r.End <= f.from { // f vouches only for ranges that precede it
 			intact = max(intact, intactBelow)
 		}
+		// Nothing can be resent for a range that was never sent, went to another topic, or has been deleted here.
 		if !r.IsOpened() || r.Target.IsDifferentTopic(l.up.Target) || r.End <= f.log.StartOffset() {
 			continue
 		}
@@ -399,8 +424,8 @@ func (f *flow) checkDrained(ctx context.Context, l *lookup, intactBelow int64) e
 				f.reportDuplicates(max(drained[0].From, f.log.StartOffset()), r.End, DoubtRecreated)
 			}
 			lost = append(lost, f.fromStart(r))
-		case l.up.Unnumbered || r.isUnnumbered():
-		case intact == 0 || max(r.UpstreamOffset, r.Horizon) > intact || l.listsAsIncomplete(ctx, &r):
+		case l.up.Unnumbered || r.isUnnumbered(): // without a producer ID, its batches can't be recognized
+		case intact == 0 || max(r.UpstreamOffset, r.Horizon) > intact || l.listsAsIncomplete(ctx, &r): // nothing vouches for it
 			found, err := l.find(ctx, r, doubtScope{})
 			if err != nil {
 				return err
@@ -477,7 +502,7 @@ func (f *flow) resend(lost []flowState, from int64) error {
 	if err != nil {
 		return err
 	}
-	f.retainFrom(math.MaxInt64)
+	f.retainFrom(math.MaxInt64) // the new flows' cursors hold back retention now
 	chans.Wake(f.rangeAdded)
 	return nil
 }
@@ -494,8 +519,8 @@ func (f *flow) hasSentAfter(r flowState, lost []flowState) bool {
 		}
 	}
 	return slices.ContainsFunc(ranges, func(later flowState) bool {
-		lost := slices.ContainsFunc(lost, later.sameOffsets)
-		delivered := !lost && later.hasAcked() && later.Target.isSame(f.cursor.Target)
+		alsoLost := slices.ContainsFunc(lost, later.sameOffsets)
+		delivered := !alsoLost && later.hasAcked() && later.Target.isSame(f.cursor.Target)
 		return delivered && later.Position > r.End
 	})
 }
@@ -508,13 +533,13 @@ func (p *partition) reportLost(first, next int64) {
 
 // reportMissing is like reportLost, with the finding to log.
 func (p *partition) reportMissing(first, next int64, finding string) {
-	p.clearLastAcked()
+	p.clearLastAcked() // the cursor is about to move back, which the assertions otherwise forbid
 	if first >= next {
 		return
 	}
-	p.d.requestCheck()
+	p.d.requestCheck() // a restore affects all partitions, and idle flows would not notice it
 	switch from, end := max(first, p.log.StartOffset()), p.log.EndOffset(); {
-	case from >= end:
+	case from >= end: // nothing is left to resend
 	case p.isOrphanedReplica(): // the site has most of them too, and each log resends from its own start
 		p.reportDuplicates(from, end, DoubtOrphaned)
 	case metadata.IsOrphan(p.id.Stream): // other logs hold the newer records and did not wait for these

@@ -28,6 +28,20 @@ import (
 // of a log, so finding the flow's last batch upstream settles the question for all of its records. See
 // "Lookups" in DESIGN.md for the reasoning.
 //
+// Reading the upstream's log costs uplink traffic, so find uses the cheapest evidence that gives a result:
+//
+//	the upstream lists the producer       followProducer   its last sequence number is the position
+//	otherwise (search):
+//	  a lease has a later position        followLease      continue from there, if that batch is still upstream
+//	  the log ends with our last batch    followLastBatch  everything before it is present
+//	  the last acknowledged batch is      hasLastAcked
+//	    gone                              searchAfterLoss  scan for the last one that survived
+//	    there, and others are in doubt    searchInDoubt    scan beyond it
+//
+// Two kinds of offsets occur here. Position, From, End and doubtScope.end are offsets in the gateway's log.
+// UpstreamOffset, Horizon, intactBelow, lookup.start and lookup.end are offsets in the upstream's. The anchor is a
+// flow's last acknowledged batch, if its upstream offset is known (Cursor.Anchored).
+//
 // A lookup caches what it reads, and is used for a single call to [OpenOptions.Locate].
 type lookup struct {
 	*partition
@@ -83,7 +97,7 @@ type lookupResult struct {
 // find looks up a flow that was opened at the lookup's target, and reports any unknown records. If the
 // upstream has lost acknowledged records, the resulting cursor points before them.
 func (l *lookup) find(ctx context.Context, r flowState, d doubtScope) (lookupResult, error) {
-	f := lookupResult{flowState: r}
+	found := lookupResult{flowState: r}
 	producer, listed, err := l.findProducer(ctx, &r.Cursor)
 	if listed && r.OffsetOf(producer.LastSequence+1) < r.Position {
 		// After a reported duplicate, the producer's last batch may not be its highest, so the list alone
@@ -95,17 +109,17 @@ func (l *lookup) find(ctx context.Context, r flowState, d doubtScope) (lookupRes
 	switch {
 	case err != nil:
 	case listed:
-		err = l.followProducer(ctx, &f, producer)
+		err = l.followProducer(ctx, &found, producer)
 	default:
-		err = l.search(ctx, &f, d)
+		err = l.search(ctx, &found, d)
 	}
-	if err == nil && f.Position < r.Position {
-		err = l.includeMerged(ctx, &f)
+	if err == nil && found.Position < r.Position { // the loss may extend to records with older producer IDs
+		err = l.includeMerged(ctx, &found)
 	}
-	if f.UpstreamOffset == unknownOffset {
-		f.UpstreamOffset = 0
+	if found.UpstreamOffset == unknownOffset { // the upstream has not told, so later scans must start at the beginning
+		found.UpstreamOffset = 0
 	}
-	return f, err
+	return found, err
 }
 
 // findProducer returns the upstream's state for a flow's producer. listed is false if the upstream has no such
@@ -113,6 +127,7 @@ func (l *lookup) find(ctx context.Context, r flowState, d doubtScope) (lookupRes
 func (l *lookup) findProducer(ctx context.Context, c *Cursor) (p ProducerState, listed bool, err error) {
 	if !l.hasListed {
 		l.producers, err = l.up.Reader.Producers(ctx)
+		// A failed request is not an empty list: the attempt fails, and the next one asks again.
 		if err != nil && !errors.Is(err, ErrUnavailable) {
 			return p, false, err
 		}
@@ -141,15 +156,16 @@ func (l *lookup) listsAsIncomplete(ctx context.Context, r *flowState) bool {
 // followProducer moves the cursor past the producer's last sequence number. The leader's producer state
 // includes batches that no follower has yet and that a new leader would lack, so the cursor moves only once
 // the high watermark has passed them.
-func (l *lookup) followProducer(ctx context.Context, f *lookupResult, p ProducerState) error {
-	f.listed = true
-	position := f.OffsetOf(p.LastSequence + 1)
-	if position >= f.Position && f.hasAcked() {
-		f.intactBelow = f.UpstreamOffset
+func (l *lookup) followProducer(ctx context.Context, found *lookupResult, p ProducerState) error {
+	found.listed = true
+	position := found.OffsetOf(p.LastSequence + 1)
+	if position >= found.Position && found.hasAcked() { // a loss takes the end of the log, so what lies before our batch is intact
+		found.intactBelow = found.UpstreamOffset
 	}
-	unchanged := position == f.Position || min(position, f.Position) >= f.End
+	// A difference beyond the end of the range does not concern its records.
+	unchanged := position == found.Position || min(position, found.Position) >= found.End
 	if unchanged {
-		return l.moveToEnd(ctx, f)
+		return l.moveToEnd(ctx, found)
 	}
 	if err := l.readBounds(ctx); err != nil {
 		return err
@@ -157,18 +173,18 @@ func (l *lookup) followProducer(ctx context.Context, f *lookupResult, p Producer
 	if l.end == unknownOffset {
 		return fmt.Errorf("can't determine whether the last records in %s are replicated: the upstream does not report its offsets", l.up.Target)
 	}
-	added := f.Mask.rank(position) - f.Mask.rank(f.Position)
+	added := found.Mask.rank(position) - found.Mask.rank(found.Position)
 	switch {
-	case position < f.Position || f.UpstreamOffset > l.end: // new batches may get lower offsets than earlier ones had
-		f.UpstreamOffset = l.end
-		f.Horizon = l.end
-	case f.UpstreamOffset+added > l.end: // the broker hides its log end, and has listed unreplicated records
-		f.Horizon = unknownOffset
-	default:
-		f.Horizon = max(f.Horizon, l.end)
+	case position < found.Position || found.UpstreamOffset > l.end: // new batches may get lower offsets than earlier ones had
+		found.UpstreamOffset = l.end
+		found.Horizon = l.end
+	case found.UpstreamOffset+added > l.end: // the broker hides its log end, and has listed unreplicated records
+		found.Horizon = unknownOffset
+	default: // readBounds has waited for the listed batch, so it lies below l.end
+		found.Horizon = max(found.Horizon, l.end)
 	}
-	f.Position = position
-	f.Anchored = false
+	found.Position = position
+	found.Anchored = false // the list has no offsets
 	return nil
 }
 
@@ -187,7 +203,7 @@ func (l *lookup) readBounds(ctx context.Context) error {
 		return nil
 	}
 	b, err := l.up.Reader.Bounds(ctx)
-	logEnd := b.LogEnd
+	logEnd := b.LogEnd // not updated below: on a busy partition, the high watermark might never catch up
 	backoff := retry.Backoff{Min: minReplicationBackoff, Max: maxReplicationBackoff}
 	for deadline := time.Now().Add(replicationTimeout); err == nil && b.HighWatermark < logEnd; {
 		if time.Now().After(deadline) {
@@ -205,7 +221,7 @@ func (l *lookup) readBounds(ctx context.Context) error {
 		l.cannotScan = true
 		return nil
 	}
-	l.start = min(b.LogStart, b.HighWatermark)
+	l.start = min(b.LogStart, b.HighWatermark) // the two may have been read at different times
 	l.end = b.HighWatermark
 	l.hasBounds = err == nil
 	return err
@@ -213,75 +229,77 @@ func (l *lookup) readBounds(ctx context.Context) error {
 
 // search implements find for a producer that the upstream does not list. It scans the upstream partition only
 // if necessary.
-func (l *lookup) search(ctx context.Context, f *lookupResult, d doubtScope) error {
-	hasLease, err := l.followLease(ctx, f, d)
+func (l *lookup) search(ctx context.Context, found *lookupResult, d doubtScope) error {
+	hasLease, err := l.followLease(ctx, found, d)
 	if err != nil {
 		return err
 	}
-	if found, err := l.followLastBatch(ctx, f, d); found || err != nil {
+	if ok, err := l.followLastBatch(ctx, found, d); ok || err != nil {
 		return err
 	}
-	intact, err := l.hasLastAcked(ctx, &f.flowState)
+	intact, err := l.hasLastAcked(ctx, &found.flowState)
 	if err != nil {
 		return err
 	}
 	if !intact {
-		return l.searchAfterLoss(ctx, f, d)
+		return l.searchAfterLoss(ctx, found, d)
 	}
-	if f.hasAcked() {
-		f.intactBelow = f.UpstreamOffset
+	if found.hasAcked() {
+		found.intactBelow = found.UpstreamOffset
 	}
-	if f.Position >= d.end {
-		return l.moveToEnd(ctx, f)
+	if found.Position >= d.end { // nothing is in doubt
+		return l.moveToEnd(ctx, found)
 	}
-	return l.searchInDoubt(ctx, f, d, hasLease)
+	return l.searchInDoubt(ctx, found, d, hasLease)
 }
 
 // followLastBatch is a shortcut for a partition that nobody else writes to. If its last batch was in flight, and is
 // exactly where it belongs, then so are all earlier ones. Downloading them would take seconds on a slow link.
-func (l *lookup) followLastBatch(ctx context.Context, f *lookupResult, d doubtScope) (found bool, err error) {
-	if !d.onlyOwn || !f.Anchored || !f.Mask.IsZero() {
+func (l *lookup) followLastBatch(ctx context.Context, found *lookupResult, d doubtScope) (ok bool, err error) {
+	// This counts offsets from the anchor. With a mask, the records would take fewer offsets upstream than here.
+	if !d.onlyOwn || !found.Anchored || !found.Mask.IsZero() {
 		return false, nil
 	}
 	if err := l.readBounds(ctx); err != nil {
 		return false, err
 	}
-	added := l.end - f.UpstreamOffset
-	if added <= 0 || added > d.end-f.Position {
+	added := l.end - found.UpstreamOffset
+	if added <= 0 || added > d.end-found.Position { // nothing has arrived, or more than the flow has sent
 		return false, nil
 	}
-	s, err := l.scan(ctx, &f.Cursor, l.end-1, l.end, math.MaxInt64)
-	if err != nil || s.next != f.Position+added {
+	s, err := l.scan(ctx, &found.Cursor, l.end-1, l.end, math.MaxInt64)
+	if err != nil || s.next != found.Position+added {
 		return false, err
 	}
-	s.moveCursor(&f.Cursor)
-	f.intactBelow = f.UpstreamOffset
+	s.moveCursor(&found.Cursor)
+	found.intactBelow = found.UpstreamOffset
 	return true, nil
 }
 
 // followLease moves the cursor to the position recorded in the flow's lease, provided that the upstream still
 // has those records. Leases are used only for old records, whose producer the upstream expires immediately.
 // It reports whether a lease exists.
-func (l *lookup) followLease(ctx context.Context, f *lookupResult, d doubtScope) (hasLease bool, err error) {
-	if f.Position >= d.end || (d.onlyOwn && l.up.Lease == nil) {
+func (l *lookup) followLease(ctx context.Context, found *lookupResult, d doubtScope) (hasLease bool, err error) {
+	// Reading a lease takes a request. It is pointless unless someone else may have gotten beyond the cursor.
+	if found.Position >= d.end || (d.onlyOwn && l.up.Lease == nil) {
 		return false, nil
 	}
-	entry, err := l.leaseFor(ctx, f.Producer)
+	entry, err := l.leaseFor(ctx, found.Producer)
 	if err != nil || entry == lease.None {
 		return false, err
 	}
 	needsScan := !entry.Anchored && !l.cannotIdentifyBatches() // the position may have come from the producer list
-	if entry.Position <= f.Position || needsScan {
+	if entry.Position <= found.Position || needsScan {
 		return true, nil
 	}
-	ahead := f.flowState
+	ahead := found.flowState
 	ahead.Position = entry.Position
 	ahead.UpstreamOffset = entry.UpstreamOffset
 	ahead.Anchored = entry.Anchored
 	ahead.Horizon = 0
 	intact, err := l.hasLastAcked(ctx, &ahead)
 	if intact {
-		f.flowState = ahead
+		found.flowState = ahead
 	}
 	return true, err
 }
@@ -305,27 +323,30 @@ func (l *lookup) hasLastAcked(ctx context.Context, r *flowState) (bool, error) {
 		return false, err
 	}
 	switch {
-	case l.end < max(r.UpstreamOffset, r.Horizon):
+	case l.end < max(r.UpstreamOffset, r.Horizon): // the log has become shorter, or the batch was never seen replicated
 		return false, nil
 	case r.UpstreamOffset < l.start:
 		return l.isDeletedByRetention(ctx, r)
-	case !r.Anchored:
+	case !r.Anchored: // there is no offset to check, so it takes a search, if one is possible
 		return l.cannotIdentifyBatches(), nil
 	}
 	s, err := l.scan(ctx, &r.Cursor, r.UpstreamOffset-1, r.UpstreamOffset, math.MaxInt64)
 	if err != nil {
 		return false, err
 	}
+	// Either the upstream strips producer IDs, which makes scans useless, or another producer has taken the offset.
 	if s.hasAnonymous {
 		l.cannotScan, err = l.hasRecordAt(ctx, r.Mask.sentBefore(r.Position), r.UpstreamOffset-1)
 	}
-	return s.next >= r.Position || r.UpstreamOffset == l.start || l.cannotScan, err
+	justDeleted := r.UpstreamOffset == l.start // retention has stopped right after the batch
+	return s.next >= r.Position || justDeleted || l.cannotScan, err
 }
 
 // isDeletedByRetention reports whether upstream retention, which has passed r.UpstreamOffset, explains why there is
 // no trace of the flow's last batch. If the position came from the producer list, that offset is only a lower bound,
 // and a broker that hides its log end may have lost the batch instead.
 func (l *lookup) isDeletedByRetention(ctx context.Context, r *flowState) (bool, error) {
+	// Once retention has passed the Horizon too, the batch is gone wherever it was.
 	if r.Horizon <= l.start || l.cannotIdentifyBatches() {
 		return true, nil
 	}
@@ -333,6 +354,7 @@ func (l *lookup) isDeletedByRetention(ctx context.Context, r *flowState) (bool, 
 	if last, ok := l.recordAt(ctx, offset); !ok || l.isRecent(last.earliest) {
 		return false, ctx.Err() // its producer is not known to have expired
 	}
+	// If the log still starts with an older record, retention can't have reached this one.
 	_, truncated, err := l.scanFloor(ctx, offset)
 	return truncated, err
 }
@@ -341,6 +363,8 @@ func (l *lookup) isDeletedByRetention(ctx context.Context, r *flowState) (bool, 
 // content. Some brokers serve batches without producer IDs, so this is the only way to tell whether another
 // producer's record has taken its place. A damaged record proves nothing, so it does not match.
 func (l *lookup) hasRecordAt(ctx context.Context, offset, upstreamOffset int64) (bool, error) {
+	// If the records can't be compared, the kind of broker decides. One that lists producers also keeps their IDs, so
+	// there a batch without an ID is not ours.
 	own, ok := l.recordAt(ctx, offset)
 	if !ok {
 		isDamaged := l.log.StartOffset() <= offset && offset < l.log.EndOffset()
@@ -370,9 +394,9 @@ func (l *lookup) cannotIdentifyBatches() bool { return !l.canList || l.cannotSca
 
 // moveToEnd makes later scans for a flow with no present records start at the current end of the upstream
 // log.
-func (l *lookup) moveToEnd(ctx context.Context, f *lookupResult) (err error) {
-	if !f.hasAcked() {
-		f.UpstreamOffset, err = l.highWatermark(ctx)
+func (l *lookup) moveToEnd(ctx context.Context, found *lookupResult) (err error) {
+	if !found.hasAcked() {
+		found.UpstreamOffset, err = l.highWatermark(ctx)
 	}
 	return err
 }
@@ -390,42 +414,45 @@ func (l *lookup) highWatermark(ctx context.Context) (int64, error) {
 }
 
 // searchInDoubt searches for records beyond the cursor of a flow whose acknowledged records are present.
-func (l *lookup) searchInDoubt(ctx context.Context, f *lookupResult, d doubtScope, hasLease bool) (err error) {
-	first, hasFirst := l.recordAt(ctx, max(f.Position, l.log.StartOffset()))
+func (l *lookup) searchInDoubt(ctx context.Context, found *lookupResult, d doubtScope, hasLease bool) (err error) {
+	first, hasFirst := l.recordAt(ctx, max(found.Position, l.log.StartOffset()))
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+	// A lease shows that the records were sent as old ones, whose producer the upstream forgets at once.
 	recent := hasFirst && !hasLease && l.isRecent(first.Timestamp)
-	unsent := !f.InDoubt && !d.knownSent // unless the disk was restored from an image
+	unsent := !found.InDoubt && !d.knownSent // unless the disk was restored from an image
+	// Had a copy of the disk sent them, the upstream would still list the producer. This spares most restarts a scan.
 	if recent && unsent && l.listsProducerAsOldAs(first.Timestamp) {
-		return l.moveToEnd(ctx, f)
+		return l.moveToEnd(ctx, found)
 	}
 	recent = recent && (unsent || l.isRecent(first.earliest)) // the producer expires by the timestamp that was sent
 	if err := l.readBounds(ctx); err != nil {
 		return err
 	}
-	f.UpstreamOffset = min(f.UpstreamOffset, l.end)
-	from := f.UpstreamOffset
-	if d.mayBeEarlier && !f.hasAcked() {
+	found.UpstreamOffset = min(found.UpstreamOffset, l.end) // it is unknownOffset for a new flow
+	from := found.UpstreamOffset
+	if d.mayBeEarlier && !found.hasAcked() { // with no batch of ours to start from, the records' time must show where to look
 		// Even a log that retention has emptied needs the scan: it may be short, and a later leader have more records.
-		next := min(max(f.Position, l.log.StartOffset()), l.log.EndOffset()-1)
+		next := min(max(found.Position, l.log.StartOffset()), l.log.EndOffset()-1)
 		floor, _, err := l.scanFloor(ctx, next)
 		if err != nil {
 			return err
 		}
 		from = min(from, floor)
 	}
+	// A long scan is worth its traffic only if batches were in flight, and would arrive twice if it missed them.
 	isProtected := recent && l.cannotIdentifyBatches() // by the upstream's sequence check
-	if f.unknown, err = l.scanInDoubt(ctx, &f.Cursor, from, d, f.InDoubt && !isProtected); err != nil {
+	if found.unknown, err = l.scanInDoubt(ctx, &found.Cursor, from, d, found.InDoubt && !isProtected); err != nil {
 		return err
 	}
-	if !f.unknown {
-		return l.moveToEnd(ctx, f)
+	if !found.unknown {
+		return l.moveToEnd(ctx, found)
 	}
-	if recent && l.cannotIdentifyBatches() {
+	if recent && l.cannotIdentifyBatches() { // not isProtected: the scan may only now have shown that
 		return nil // the upstream still knows the producer and will reject or ignore duplicates; see flow.replaceProducer
 	}
-	l.reportUnknown(f, d.end)
+	l.reportUnknown(found, d.end)
 	return nil
 }
 
@@ -445,40 +472,43 @@ func (l *lookup) listsProducerAsOldAs(timestamp int64) bool {
 
 // searchAfterLoss searches for a flow's last batch when the last acknowledged one is no longer at its offset,
 // or its offset is unknown.
-func (l *lookup) searchAfterLoss(ctx context.Context, f *lookupResult, d doubtScope) error {
-	until := max(f.Position, d.end)
-	pivot := min(f.UpstreamOffset, l.end)
+func (l *lookup) searchAfterLoss(ctx context.Context, found *lookupResult, d doubtScope) error {
+	until := max(found.Position, d.end)
+	// A restore leaves the surviving batches before the pivot. But there may be others after it: those in doubt, and
+	// those that are known only from the producer list. So the search goes both ways.
+	pivot := min(found.UpstreamOffset, l.end)
 	var before, after scanResult
 	var err error
 	mayBeDeleted := pivot < l.start
 	if mayBeDeleted {
-		if pivot, _, err = l.scanFloor(ctx, f.Mask.sentBefore(f.Position)); err != nil {
+		if pivot, _, err = l.scanFloor(ctx, found.Mask.sentBefore(found.Position)); err != nil {
 			return err
 		}
 	}
-	backwardFirst := f.Anchored || f.Horizon == f.UpstreamOffset // spend the scan budget first where the batches used to be
+	backwardFirst := found.Anchored || found.Horizon == found.UpstreamOffset // spend the scan budget first where the batches used to be
 	if backwardFirst {
-		before, err = l.scanBackward(ctx, &f.flowState, pivot)
+		before, err = l.scanBackward(ctx, &found.flowState, pivot)
 	}
 	if err == nil && before.next < until {
-		after, err = l.scan(ctx, &f.Cursor, pivot, l.end, until)
+		after, err = l.scan(ctx, &found.Cursor, pivot, l.end, until)
 	}
 	if err == nil && !backwardFirst && !after.isFound() {
-		before, err = l.scanBackward(ctx, &f.flowState, pivot)
+		before, err = l.scanBackward(ctx, &found.flowState, pivot)
 	}
 	if err != nil {
 		return err
 	}
 	s := before.followedBy(after)
 	if s.isFound() {
-		s.moveCursor(&f.Cursor)
-		f.intactBelow = f.UpstreamOffset
+		s.moveCursor(&found.Cursor)
+		found.intactBelow = found.UpstreamOffset
 	} else {
-		s.hasGaps = s.hasGaps || mayBeDeleted
-		f.rewind(l.firstStored(&f.flowState), l.end)
+		s.hasGaps = s.hasGaps || mayBeDeleted // finding nothing proves no loss if retention may have taken the batch
+		found.rewind(l.firstStored(&found.flowState), l.end)
 	}
-	if f.unknown = l.isPartial(s) && f.Position < until; f.unknown {
-		l.reportUnknown(f, until)
+	found.unknown = l.isPartial(s) && found.Position < until
+	if found.unknown {
+		l.reportUnknown(found, until)
 	}
 	return nil
 }
@@ -493,38 +523,41 @@ func (l *lookup) firstStored(r *flowState) int64 {
 // older producer IDs are no longer stored, so their records count as absent only if the upstream has no batch
 // from any producer in their place. Either way, all of them are resent. The same goes for a range whose mask is
 // only a summary.
-func (l *lookup) includeMerged(ctx context.Context, f *lookupResult) error {
-	from := max(f.From, l.log.StartOffset())
-	merged := f.Merged && from < f.Base
-	if !merged && !f.Mask.isSummary() {
+func (l *lookup) includeMerged(ctx context.Context, found *lookupResult) error {
+	from := max(found.From, l.log.StartOffset())
+	merged := found.Merged && from < found.Base
+	if !merged && !found.Mask.isSummary() {
 		return nil
 	}
 	floor, truncated, err := l.scanFloor(ctx, from)
 	if err != nil {
 		return err
 	}
+	// Without a cursor, the scan stops at the first batch that has any producer ID.
 	s, err := l.scan(ctx, nil, floor, l.end, 0)
 	if err != nil {
 		return err
 	}
-	end := max(f.Position, f.Mask.To)
-	f.flowState = l.fromStart(f.flowState)
-	f.intactBelow = 0
+	end := max(found.Position, found.Mask.To)
+	found.flowState = l.fromStart(found.flowState)
+	found.intactBelow = 0
 	if s.isFound() || l.isPartial(s) || truncated {
-		l.reportUnknown(f, end)
+		l.reportUnknown(found, end)
 	}
 	return nil
 }
 
 // reportUnknown reports the records from the cursor up to end as possible duplicates.
-func (l *lookup) reportUnknown(f *lookupResult, end int64) {
-	first, end := max(f.reached(), l.log.StartOffset()), min(end, f.End, l.log.EndOffset())
+func (l *lookup) reportUnknown(found *lookupResult, end int64) {
+	// Records that are skipped or not in the log won't be resent, so they can't become duplicates.
+	first := max(found.reached(), l.log.StartOffset())
+	end = min(end, found.End, l.log.EndOffset())
 	if first < end {
 		l.logger.Info("can't determine whether the upstream has these records: resending them", "target", l.up.Target.String(), "first", first, "last", end-1)
 		l.reportDuplicates(first, end, DoubtUnknown)
 		l.hasReported = true
 		l.mu.Lock()
-		l.fork = l.fork.withUnknown(end)
+		l.fork = l.fork.withUnknown(end) // if this log is short, what a later leader has beyond it is unknown too
 		l.mu.Unlock()
 	}
 }
@@ -559,7 +592,7 @@ func (l *lookup) recordAt(ctx context.Context, offset int64) (r storedRecord, ok
 	if err != nil {
 		return r, false
 	}
-	l.d.cfg.Shaper.Correct(stored)
+	l.d.cfg.Shaper.Correct(stored) // as for sending, since the timestamp is compared with the upstream's
 	single, err := l.d.cfg.Shaper.Next(stored, nil, rebatch.Options{From: offset, MaxRecords: 1, Uncompressed: true})
 	if err != nil {
 		return r, false

@@ -404,7 +404,7 @@ func (f *flow) run(ctx context.Context) bool {
 			break
 		}
 		f.awaitOlderLogs(ctx)
-		retryNow := f.d.retrySignal()
+		retryNow := f.d.retrySignal() // before the attempt, so that a RetryNow during it is not missed
 		f.setState(status.DrainConnecting, "")
 		f.markRetrying()
 		err := f.attempt(ctx)
@@ -419,10 +419,8 @@ func (f *flow) run(ctx context.Context) bool {
 		switch {
 		case errors.Is(err, errResendOlder):
 			return false
-		case errors.Is(err, errOmitted), errors.Is(err, errSenderAge), errors.Is(err, errRejected):
-			continue
-		case errors.Is(err, errCheckUpstream):
-			continue
+		case errors.Is(err, errOmitted), errors.Is(err, errSenderAge), errors.Is(err, errRejected), errors.Is(err, errCheckUpstream):
+			continue // the uplink works, and the next attempt will do something else, so a delay gains nothing
 		case errors.Is(err, errPaced):
 			f.awaitLimiter(ctx)
 			continue
@@ -515,7 +513,7 @@ func (f *flow) attempt(ctx context.Context) error {
 	}
 	f.attemptAt = time.Now()
 	before := f.cursor
-	requestedChecks, checkDue := f.d.nextCheck()
+	requestedChecks, checkDue := f.d.nextCheck() // before the lookup, which does not cover a loss that is noticed later
 	sender, err := f.d.cfg.Sink.Open(ctx, f.id, &f.cursor, opts)
 	if err != nil {
 		return err
@@ -554,7 +552,7 @@ func (f *flow) checkPosition(before Cursor) error {
 		f.logger.Warn("the upstream has records that are missing from this log: the disk was restored from an older image, or it lost the end of the log", "first", f.end, "records", n)
 		f.mu.Lock()
 		f.counts.Abandoned.add(oneRange(n), 1)
-		f.store()
+		f.store() // while the cursor is still beyond the end: the fork keeps that position for a replica that has the records
 		f.cursor.Position = f.end
 		f.mu.Unlock()
 	}
@@ -566,21 +564,19 @@ func (f *flow) checkPosition(before Cursor) error {
 
 // planRetry records a failed attempt and returns how long to wait before the next one.
 func (f *flow) planRetry(err error) time.Duration {
-	switch kind := KindOf(err); {
-	case kind == OutOfSequence || kind == UnknownProducer:
-		if f.seqErrors.add(f.cursor.Position, kind); f.seqErrors.exhausted() {
+	switch kind := KindOf(err); kind {
+	case OutOfSequence, UnknownProducer:
+		f.seqErrors.add(f.cursor.Position, kind)
+		if f.seqErrors.exhausted() {
 			f.setState(status.DrainStopped, fmt.Sprintf("the upstream keeps rejecting the sequence number at offset %d although the position is correct; another gateway may be using the same producer ID, for example one with a cloned disk: %v", f.cursor.Position, err))
 			return StoppedRetry
 		}
-		f.setState(status.DrainRetrying, reasonText(err))
-		return f.d.jitter(&f.backoff)
-	case kind == Denied:
+	case Denied:
 		f.setState(status.DrainStopped, reasonText(err))
 		return f.rejectedRun.delay()
-	default:
-		f.setState(status.DrainRetrying, reasonText(err))
-		return f.d.jitter(&f.backoff)
 	}
+	f.setState(status.DrainRetrying, reasonText(err))
+	return f.d.jitter(&f.backoff)
 }
 
 // sleep waits for d, or until RetryNow is called or ctx is canceled.
@@ -814,7 +810,7 @@ func (a *attempt) fill() error {
 		if !a.limiterAllows() {
 			return nil
 		}
-		if a.isLate() || a.isDeleted() {
+		if a.isLate() || a.isDeleted() { // after the checks above, since they can hold a batch back for hours
 			a.discardReady()
 			continue
 		}
@@ -846,6 +842,7 @@ func (a *attempt) ensureDurable() (bool, error) {
 		return false, errCheckUpstream
 	}
 	a.cursor.InDoubt = true
+	// The next producer session takes over all records of epochs above the stored LogEpoch, under another producer ID.
 	epochCovered := a.ready.stored.LeaderEpoch <= a.cursor.LogEpoch
 	if epochCovered && a.cursorDurable() {
 		return true, nil
@@ -921,7 +918,7 @@ func (a *attempt) handleResponse(ctx context.Context, resp response) error {
 	return nil
 }
 
-// pop removes and returns the oldest batch in flight, whose response is o. It releases the batch's memory and
+// pop removes and returns the oldest batch in flight, whose response is resp. It releases the batch's memory and
 // its limiter reservation.
 func (a *attempt) pop(resp response) inFlightBatch {
 	f := a.inFlight[0]
@@ -943,7 +940,8 @@ func (a *attempt) acknowledge(f inFlightBatch, upstreamOffset int64) {
 	now := a.d.cfg.Now()
 	a.cursor.Position = f.next()
 	a.cursor.AckedAt = now.UnixMilli()
-	if a.cursor.Anchored = upstreamOffset >= 0; a.cursor.Anchored {
+	a.cursor.Anchored = upstreamOffset >= 0 // not every acknowledgment says where the batch is
+	if a.cursor.Anchored {
 		a.cursor.UpstreamOffset = upstreamOffset
 		a.cursor.Horizon = 0
 	}
@@ -958,7 +956,7 @@ func (a *attempt) acknowledge(f inFlightBatch, upstreamOffset int64) {
 	a.rejectedRun = rejectedRun{}
 	a.onAck()
 	a.countRestamped(&f)
-	if a.unsaved == 0 {
+	if a.unsaved == 0 { // later acknowledgments must not postpone the save
 		a.timer.Reset(SaveInterval)
 	}
 	if a.unsaved++; a.unsaved >= SaveEvery {
@@ -1112,7 +1110,7 @@ func (a *attempt) close() {
 // next attempt resends f and all later batches, and the broker deduplicates any that it already has.
 func (a *attempt) handleFailure(ctx context.Context, f inFlightBatch, failure error) error {
 	a.resent.Add(int64(len(a.inFlight)) + 1)
-	a.scanned.fruitless.Store(0)
+	a.scanned.fruitless.Store(0) // this batch may have arrived, so a search is worthwhile again
 	if KindOf(failure) == Retry {
 		a.expectLateRequests()
 	}
@@ -1127,8 +1125,8 @@ func (a *attempt) handleFailure(ctx context.Context, f inFlightBatch, failure er
 	}
 	switch KindOf(failure) {
 	case Rejected:
-		a.unacked = nil // the broker has stored none of these batches
-		a.sent = max(a.sentBefore, a.cursor.Position)
+		a.unacked = nil                               // the broker has stored none of these batches
+		a.sent = max(a.sentBefore, a.cursor.Position) // so they are not in doubt, and the next lookup need not scan for them
 		return a.handleRejection(f, failure)
 	case Recode:
 		return a.changeCodec(f, failure)
@@ -1279,6 +1277,7 @@ func (e *sequenceErrors) exhausted() bool { return e.count > 2 }
 func (f *flow) handleSequenceError(ctx context.Context, l *lookup, found lookupResult) error {
 	r := &f.seqErrors
 	c := f.cursor
+	// A lookup that has moved the cursor explains the error. If the producer is listed, the cursor is known to match it.
 	unexplained := r.pending && r.position == c.Position && !found.listed
 	switch {
 	case !unexplained:
@@ -1299,7 +1298,7 @@ func (f *flow) handleSequenceError(ctx context.Context, l *lookup, found lookupR
 // duplicates.
 func (f *flow) replaceProducer(ctx context.Context, l *lookup, found lookupResult) error {
 	known := f.seqErrors.kind != UnknownProducer
-	if known {
+	if known { // a broker that rejects the ID as unknown rejects its late requests too
 		if err := f.checkLateRequests(); err != nil {
 			return err
 		}
@@ -1433,10 +1432,10 @@ func (a *attempt) omitMissing(to int64, reason status.OmissionReason, detail str
 // is none. Retention follows the position and does not wait until that is saved, so an inherited cursor may be behind
 // the log's start. Omissions are saved at once, so the records in between were delivered, or skipped by the mask.
 func (f *flow) firstUndrained(to int64, reason status.OmissionReason) int64 {
-	if !f.senders.mayBeAhead {
+	if !f.senders.mayBeAhead { // no one got further than the cursor
 		return f.cursor.Position
 	}
-	if log, ok := f.log.(retainingLog); ok && reason == status.OmittedDropped && log.KeepsUndrained() {
+	if log, ok := f.log.(retainingLog); ok && reason == status.OmittedDropped && log.KeepsUndrained() { // it deletes only what a drainer has passed
 		return to
 	}
 	f.mu.Lock()
