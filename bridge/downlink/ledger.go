@@ -563,7 +563,8 @@ func (l *ledger) finish(e *trackedEntry, state State, reason string) {
 // finishQuietly is like finish, but does not notify the operator. It is for outcomes that do not indicate a
 // problem.
 func (l *ledger) finishQuietly(e *trackedEntry, state State, reason string) {
-	if load := l.topics[e.Topic]; e.State == Pending {
+	if e.State == Pending {
+		load := l.topics[e.Topic]
 		load.pending--
 		if load.pending == 0 {
 			delete(l.topics, e.Topic)

@@ -69,7 +69,8 @@ func AddPossibleDuplicates(state State, u status.InDoubtRange) error {
 	}
 	if i >= 0 {
 		known := l.Ranges[i]
-		if u.First, u.Last = min(u.First, known.First), max(u.Last, known.Last); u == known {
+		u.First, u.Last = min(u.First, known.First), max(u.Last, known.Last)
+		if u == known {
 			return nil
 		}
 		l.Ranges = slices.Delete(l.Ranges, i, i+1)

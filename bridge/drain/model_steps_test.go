@@ -407,7 +407,8 @@ func (s *simulation) stepOutage() {
 // Kafka does only if its producer.id.expiration.ms is lower than the gateway assumes.
 func (s *simulation) stepBrokerRestart() {
 	s.onBroker(func(br *broker) {
-		if br.disconnect(); s.plan.earlyExpiry {
+		br.disconnect()
+		if s.plan.earlyExpiry {
 			br.forget(func(*producer) bool { return true })
 		}
 	})

@@ -139,7 +139,8 @@ func (c *checkpoint) splitByEpoch(session int32, log Log) {
 		flow := flowState{From: begin, End: end, Cursor: c.Live.next(begin)}
 		flow.LogEpoch = epoch
 		flow.Seed = deriveSeed(c.Seeds.at(epoch), epoch, begin)
-		if flow.Producer = flow.Seed; epoch == session {
+		flow.Producer = flow.Seed
+		if epoch == session {
 			flow.End = 0
 			c.Live = flow
 		} else if flow.From < flow.End && !c.addRange(flow) {
@@ -188,7 +189,8 @@ func (c *checkpoint) removeMissing(end, start int64) {
 	older := shorten(c.Older)
 	c.Older = nil
 	for _, f := range older {
-		if f.Skip = min(f.Skip, f.End); f.Position < f.End {
+		f.Skip = min(f.Skip, f.End)
+		if f.Position < f.End {
 			c.Older = append(c.Older, f)
 		} else {
 			c.addDrained(f)

@@ -182,7 +182,8 @@ func TestTwoUsersWithOneClientID(t *testing.T) {
 						g.connect(packet.V311, id, asUser("eve")).cut()
 						c, present := g.resume(packet.V311, id, asUser("eve"))
 						c.subscribeAll(1, "eve/set")
-						if c.expectMessages(); present {
+						c.expectMessages()
+						if present {
 							t.Error("eve has a session after a clean start")
 						}
 						c.cut()

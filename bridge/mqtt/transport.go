@@ -65,7 +65,8 @@ func (c *tlsConn) Write(p []byte) (n int, err error) {
 	}
 	for record := range slices.Chunk(p, limit) {
 		written, err := c.Conn.Write(record)
-		if n += written; err != nil {
+		n += written
+		if err != nil {
 			return n, err
 		}
 	}

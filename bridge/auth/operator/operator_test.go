@@ -41,10 +41,9 @@ func TestSaveAndLoad(t *testing.T) {
 		if err != nil || parsed != k.Public() {
 			t.Errorf("ParsePublic(String()) = %v, %v; want the same key", parsed, err)
 		}
-		if line, _ := os.ReadFile(path); true {
-			if _, err := ParsePublic(string(line)); err == nil || !strings.Contains(err.Error(), "cistern operator") {
-				t.Errorf("ParsePublic of the secret key: %v, want the command that prints the public one", err)
-			}
+		line, _ := os.ReadFile(path)
+		if _, err := ParsePublic(string(line)); err == nil || !strings.Contains(err.Error(), "cistern operator") {
+			t.Errorf("ParsePublic of the secret key: %v, want the command that prints the public one", err)
 		}
 	}
 	if _, err := Generate("two words"); err == nil {

@@ -124,7 +124,8 @@ func TestRequestsPerBatch(t *testing.T) {
 			}
 			perBatch := float64(requests.Hits()) / float64(rounds*batches)
 			t.Logf("%d batches at a time: %.2f requests per batch", batches, perBatch)
-			if requests.Remove(); perBatch == 0 || perBatch > limit {
+			requests.Remove()
+			if perBatch == 0 || perBatch > limit {
 				t.Errorf("want at most %.1f", limit)
 			}
 		}

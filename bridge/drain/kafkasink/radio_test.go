@@ -47,8 +47,11 @@ func TestTrickleSharesRequests(t *testing.T) {
 				publish(seconds)
 				if rate == 1000 {
 					arrived.expectWithin(t, 2*link.RoundTrip)
-				} else if arrived.expectWithin(t, time.Second+link.RoundTrip); requests.Hits() > seconds {
-					t.Errorf("got %d requests in %d s, want one per second", requests.Hits(), seconds)
+				} else {
+					arrived.expectWithin(t, time.Second+link.RoundTrip)
+					if requests.Hits() > seconds {
+						t.Errorf("got %d requests in %d s, want one per second", requests.Hits(), seconds)
+					}
 				}
 				g.Stop() // sends the rest
 				for _, log := range logs {

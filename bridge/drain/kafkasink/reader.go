@@ -90,7 +90,8 @@ func (p upstreamPartition) Headers(ctx context.Context, offset int64, maxBytes i
 		if h.Producer.ID >= 0 {
 			p.sink.acceptsProducerIDs.Store(true)
 		}
-		if rest = tail; h.NextOffset() > offset {
+		rest = tail
+		if h.NextOffset() > offset {
 			headers = append(headers, h)
 		}
 	}

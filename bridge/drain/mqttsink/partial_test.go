@@ -135,7 +135,8 @@ func TestPartialBatches(t *testing.T) {
 			}
 			next, err := s.send(pieces...)
 			rejection, _ := errors.AsType[*drain.Error](err)
-			if at = next; err == nil || rejection == nil {
+			at = next
+			if err == nil || rejection == nil {
 				continue
 			}
 			r := rejection.Records

@@ -248,7 +248,8 @@ func (q *queue) positionOf(offset int64) recordPos {
 	offset = q.cursor.NextSent(offset)
 	at := recordPos{partition: q.partition, offset: offset}
 	for _, p := range q.batches {
-		if at.epoch = p.header.LeaderEpoch; offset < p.header.NextOffset() {
+		at.epoch = p.header.LeaderEpoch
+		if offset < p.header.NextOffset() {
 			break
 		}
 	}

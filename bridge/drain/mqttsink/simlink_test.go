@@ -84,7 +84,8 @@ func (c *simConn) Read(b []byte) (int, error) {
 		select {
 		case s := <-c.in:
 			time.Sleep(time.Until(s.arrival))
-			if c.unread = s.bytes; s.bytes == nil {
+			c.unread = s.bytes
+			if s.bytes == nil {
 				return 0, io.EOF
 			}
 		case <-c.closed:

@@ -301,7 +301,8 @@ func TestSpan(t *testing.T) {
 		"empty run":               {nil, merging, Span{Batches: 1, Full: true}},
 	} {
 		got := tc.o.Span(tc.run)
-		if got.Bytes = 0; got != tc.want {
+		got.Bytes = 0
+		if got != tc.want {
 			t.Errorf("%s: got %+v, want %+v", name, got, tc.want)
 		}
 	}

@@ -215,14 +215,17 @@ func (r *Replay) search(ctx context.Context) (views []*view, err error) {
 		for s.next < s.end {
 			err := s.advance()
 			p := s.progress()
-			if p.Searching = true; err != nil {
+			p.Searching = true
+			if err != nil {
 				p.WaitReason = fmt.Sprintf("%s can't be read: %v", s.Partition(), err)
 			}
-			if publish(p); err != nil && retry.Sleep(ctx, pollInterval) != nil {
+			publish(p)
+			if err != nil && retry.Sleep(ctx, pollInterval) != nil {
 				return nil, ctx.Err()
 			}
 		}
-		if done.Add(s.progress()); s.total > 0 {
+		done.Add(s.progress())
+		if s.total > 0 {
 			views = append(views, s.view)
 		}
 	}

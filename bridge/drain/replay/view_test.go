@@ -111,7 +111,8 @@ func TestViewNumbersRecordsOfRange(t *testing.T) {
 	var offsets []int64
 	for range batches {
 		log.AppendRecords(t, perBatch, func(r *batch.Record) {
-			if r.Timestamp = r.Offset + random.Int64N(100); random.IntN(50) == 0 { // from a gateway with a wrong clock
+			r.Timestamp = r.Offset + random.Int64N(100)
+			if random.IntN(50) == 0 { // from a gateway with a wrong clock
 				r.Timestamp = random.Int64N(batches * perBatch)
 			}
 			inBacklog := backlog.From <= r.Offset && r.Offset < backlog.To
@@ -119,7 +120,8 @@ func TestViewNumbersRecordsOfRange(t *testing.T) {
 				want = append(want, fmt.Sprintf("%d %s [{own 1} {cistern.replayed id}]", r.Timestamp, r.Value))
 				offsets = append(offsets, r.Offset)
 			}
-			if r.Headers = []batch.RecordHeader{{Key: "own", Value: []byte("1")}}; random.IntN(500) == 0 {
+			r.Headers = []batch.RecordHeader{{Key: "own", Value: []byte("1")}}
+			if random.IntN(500) == 0 {
 				r.Value = append(r.Value, bytes.Repeat([]byte{' '}, 50_000)...)
 			}
 		})
