@@ -290,9 +290,11 @@ func TestRemovedUsers(t *testing.T) {
 	edit(t, path, func(f *File) error { return f.Set("back", "d") })
 	v := newFileVerifier(t, path)
 	await.NoError(t, v.Problem())
-	for user, want := range map[string][2]bool{"gone": {false, true}, "back": {true, false}, "never": {}} {
-		if a := v.Account(user); [2]bool{a.PasswordID != 0, a.Removed} != want || v.Has(user) != want[0] {
-			t.Errorf("%s: got %+v, want a password and a removal: %v", user, a, want)
+	type state struct{ hasPassword, isListed, removed bool }
+	for user, want := range map[string]state{"gone": {removed: true}, "back": {hasPassword: true, isListed: true}, "never": {}} {
+		a := v.Account(user)
+		if got := (state{hasPassword: a.PasswordID != 0, isListed: v.Has(user), removed: a.Removed}); got != want {
+			t.Errorf("%s: got %+v, want %+v", user, got, want)
 		}
 	}
 }

@@ -87,10 +87,10 @@ func readRows(t *testing.T) (rows []row) {
 // rowsFor returns the rows that apply to an error code in the response to a request. It prefers rows that
 // match both the request and the code, then rows that match the request, then rows that match the code.
 func rowsFor(rows []row, key kmsg.Key, code string) []row {
-	for _, want := range [][2]bool{{true, true}, {true, false}, {false, true}, {false, false}} {
+	for _, want := range []struct{ request, code bool }{{request: true, code: true}, {request: true}, {code: true}, {}} {
 		found := slices.DeleteFunc(slices.Clone(rows), func(r row) bool {
-			return slices.Contains(r.to, key) != want[0] || slices.Contains(r.codes, code) != want[1] ||
-				(!want[0] && len(r.to) > 0) || (!want[1] && len(r.codes) > 0)
+			return slices.Contains(r.to, key) != want.request || slices.Contains(r.codes, code) != want.code ||
+				(!want.request && len(r.to) > 0) || (!want.code && len(r.codes) > 0)
 		})
 		if len(found) > 0 {
 			return found

@@ -3,8 +3,8 @@ package mqttsink
 import (
 	"context"
 	"crypto/tls"
-	"fmt"
 	"io"
+	"maps"
 	"net"
 	"slices"
 	"strings"
@@ -47,12 +47,22 @@ func appendTo(t *testing.T, log *sinktest.Log, records ...string) *sinktest.Log 
 	return log
 }
 
-// newRecordingBroker returns a broker that accepts every message, and a list in which it records them as
-// "TOPIC VALUE QOS RETAIN".
-func newRecordingBroker(t *testing.T) (*broker, *[]string) {
-	b, all := newBroker(t), new([]string)
+// published is a message as a broker has received it.
+type published struct {
+	topic, value string
+	qos          byte
+	retain       bool
+}
+
+func publishedOf(p *packet.Publish) published {
+	return published{topic: string(p.Topic), value: string(p.Payload), qos: p.QoS, retain: p.Retain}
+}
+
+// newRecordingBroker returns a broker that accepts every message, and a list in which it records them.
+func newRecordingBroker(t *testing.T) (*broker, *[]published) {
+	b, all := newBroker(t), new([]published)
 	b.reply = func(p *packet.Publish) reply {
-		*all = append(*all, fmt.Sprintf("%s %s %d %t", p.Topic, p.Payload, p.QoS, p.Retain))
+		*all = append(*all, publishedOf(p))
 		switch p.QoS {
 		case 0:
 			return reply{}
@@ -131,11 +141,20 @@ func TestBridgeSendsOnlyItsTopics(t *testing.T) {
 		"down 6", "up/$SYS/x 7", "up/cistern.status/site/a 8", "up/ 9", "up/+ 10", "up/a 11 cistern.bridge=other")
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if want := []string{"a 0 2 false", "b 1 0 false", "$aws/shadow 2 0 false", "a 11 1 false"}; !slices.Equal(*got, want) {
-		t.Errorf("messages:\n got %q\nwant %q", *got, want)
+	want := []published{
+		{topic: "a", value: "0", qos: 2},
+		{topic: "b", value: "1", qos: 0},
+		{topic: "$aws/shadow", value: "2", qos: 0},
+		{topic: "a", value: "11", qos: 1},
 	}
-	if properties := fmt.Sprint(b.accepted[0].user, b.accepted[len(b.accepted)-1].user); properties != "map[unit:bar] map[]" {
-		t.Errorf("got the user properties %s, want only the device's", properties)
+	if !slices.Equal(*got, want) {
+		t.Errorf("messages:\n got %+v\nwant %+v", *got, want)
+	}
+	if got := b.accepted[0].user; !maps.Equal(got, map[string]string{"unit": "bar"}) {
+		t.Errorf("first message: got the user properties %v, want only the device's", got)
+	}
+	if got := b.accepted[len(b.accepted)-1].user; len(got) > 0 {
+		t.Errorf("last message: got the user properties %v, want none", got)
 	}
 	if got, want := bridge.Status(), (status.BridgeOutbound{Sent: 4, Unqueued: 1, Denied: 3}); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
@@ -171,7 +190,7 @@ func TestBridgeAfterOutage(t *testing.T) {
 			defer b.mu.Unlock()
 			var got []string
 			for _, m := range *messages {
-				got = append(got, strings.Fields(m)[1])
+				got = append(got, m.value)
 			}
 			if missed := bridge.Status().Missed; strings.Join(got, " ") != c.want || missed != c.missed {
 				t.Errorf("got %s with %d missed, want [%s] with %d", got, missed, c.want, c.missed)
@@ -193,8 +212,9 @@ func TestBridgeWithoutRetainSendsChangedValues(t *testing.T) {
 	runBridge(t, b.config(), c, log).appendLive(t, log, "c end")
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if want := []string{"b dropped 0 false", "c end 1 false"}; !slices.Equal(*got, want) {
-		t.Errorf("got %q, want %q", *got, want)
+	want := []published{{topic: "b", value: "dropped", qos: 0}, {topic: "c", value: "end", qos: 1}}
+	if !slices.Equal(*got, want) {
+		t.Errorf("got %+v, want %+v", *got, want)
 	}
 }
 
@@ -260,8 +280,9 @@ func TestBridgeOutsideSchedule(t *testing.T) {
 	bridge.appendLive(t, log, "a 3")
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if want := []string{"a 2 1 false", "a 3 1 false"}; !slices.Equal(*got, want) {
-		t.Errorf("got %q, want %q", *got, want)
+	want := []published{{topic: "a", value: "2", qos: 1}, {topic: "a", value: "3", qos: 1}}
+	if !slices.Equal(*got, want) {
+		t.Errorf("got %+v, want %+v", *got, want)
 	}
 }
 
@@ -269,22 +290,24 @@ func TestBridgeOutsideSchedule(t *testing.T) {
 func TestRetainFlag(t *testing.T) {
 	const flag = " mqtt.retain=1"
 	records := []string{"a old" + flag, "a now" + flag, "a now", "a now cistern.replayed=x" + flag, "key now mqtt.topic=a" + flag}
-	for stream, want := range map[string]string{
-		"s":                                    "true true false false false",
-		metadata.OrphanName(1, "s"):            "false true false false false",
-		metadata.OrphanPrefix + "retry-1-01.s": "false true false false false",
+	type retained struct{ old, current, withoutFlag, replayed, otherKey bool } // one for each record
+	for stream, want := range map[string]retained{
+		"s":                                    {old: true, current: true},
+		metadata.OrphanName(1, "s"):            {current: true},
+		metadata.OrphanPrefix + "retry-1-01.s": {current: true},
 	} {
 		b, got := newRecordingBroker(t)
 		cfg := b.config()
 		cfg.Retain, cfg.Current = true, func(topic string, payload []byte) bool { return topic == "a" && string(payload) == "now" }
 		log := logOf(t, stream, records...)
 		drainQuickly(start(t, cfg, log), log)
-		var flags []string
-		for _, m := range *got {
-			flags = append(flags, strings.Fields(m)[3])
+		m := *got
+		if len(m) != len(records) {
+			t.Fatalf("stream %s: got %+v, want %d messages", stream, m, len(records))
 		}
-		if strings.Join(flags, " ") != want {
-			t.Errorf("stream %s: got the flags %s, want %s", stream, flags, want)
+		flags := retained{old: m[0].retain, current: m[1].retain, withoutFlag: m[2].retain, replayed: m[3].retain, otherKey: m[4].retain}
+		if flags != want {
+			t.Errorf("stream %s: got the retain flags %+v, want %+v", stream, flags, want)
 		}
 	}
 }

@@ -22,22 +22,27 @@ func TestMessageProperties(t *testing.T) {
 	header := func(name, value string) batch.RecordHeader {
 		return batch.RecordHeader{Key: name, Value: []byte(value)}
 	}
+	type properties struct {
+		contentType, responseTopic, correlationData string
+		payloadFormat, expiry                       uint32
+	}
 	records := []struct {
 		key     string
 		value   string
 		headers []batch.RecordHeader
-		want    string // properties of the PUBLISH
+		want    properties // of the PUBLISH
 		user    map[string]string
 	}{
 		{key: "a/b", value: "plain"},
 		{key: "a/b", value: "all properties", headers: []batch.RecordHeader{header("content-type", "text/plain"), header("mqtt.response-topic", "r/1"),
 			header("mqtt.correlation-data", "\x00\xff"), header("mqtt.payload-format", "1"), header("unit", "°C"), header("cistern.site", "north")},
-			want: `text/plain r/1 "\x00\xff" 1 0`, user: map[string]string{"unit": "°C", "cistern.site": "north"}},
+			want: properties{contentType: "text/plain", responseTopic: "r/1", correlationData: "\x00\xff", payloadFormat: 1},
+			user: map[string]string{"unit": "°C", "cistern.site": "north"}},
 		{key: "a/b", value: "implied by the topic", headers: []batch.RecordHeader{header("mqtt.topic", "a/b")}},
 		{key: "a/b", value: "invalid strings", headers: []batch.RecordHeader{header("content-type", "a\nb"), header("note", "\x00"), header("bytes", "\xff\xfe")},
 			user: map[string]string{"content-type-base64": "YQpi", "note-base64": "AA", "bytes-base64": "//4"}},
 		{key: "a/b", value: "invalid UTF-8 \xff", headers: []batch.RecordHeader{header("mqtt.payload-format", "1")}, user: map[string]string{"mqtt.payload-format": "1"}},
-		{key: "a/b", value: "expires in an hour", headers: []batch.RecordHeader{header("mqtt.expiry", "7200")}, want: `  "" 0 3600`, user: map[string]string{"mqtt.expiry": "7200"}},
+		{key: "a/b", value: "expires in an hour", headers: []batch.RecordHeader{header("mqtt.expiry", "7200")}, want: properties{expiry: 3600}, user: map[string]string{"mqtt.expiry": "7200"}},
 		{key: "a/b", value: "expired", headers: []batch.RecordHeader{header("mqtt.expiry", "60")}, user: map[string]string{"mqtt.expiry": "60"}},
 		{key: "a\nb", value: "key with a line break", user: map[string]string{"cistern.key-base64": "YQpi"}},
 		{key: "a/#", value: "key with a wildcard", user: map[string]string{"cistern.key": "a/#"}},
@@ -57,9 +62,15 @@ func TestMessageProperties(t *testing.T) {
 		if left < 3600 && left > 3500 { // a few seconds have passed since then
 			left = 3600
 		}
-		got := fmt.Sprintf("%s %s %q %d %d", p.Field(packet.ContentType), p.Field(packet.ResponseTopic), p.Field(packet.CorrelationData), p.Number(packet.PayloadFormatIndicator, 0), left)
-		if want := max(c.want, `  "" 0 0`); m.value != c.value || got != want {
-			t.Errorf("%q: got properties %s, want %s", m.value, got, want)
+		got := properties{
+			contentType:     string(p.Field(packet.ContentType)),
+			responseTopic:   string(p.Field(packet.ResponseTopic)),
+			correlationData: string(p.Field(packet.CorrelationData)),
+			payloadFormat:   p.Number(packet.PayloadFormatIndicator, 0),
+			expiry:          left,
+		}
+		if m.value != c.value || got != c.want {
+			t.Errorf("got %q with %+v, want %q with %+v", m.value, got, c.value, c.want)
 		}
 		want := map[string]string{"cistern.time": fmt.Sprint(timestamp)}
 		maps.Copy(want, c.user)

@@ -2,7 +2,6 @@ package mqttsink
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -23,7 +22,8 @@ var _ drain.Poster = (*Sink)(nil)
 func TestPost(t *testing.T) {
 	b := newBroker(t)
 	var mu sync.Mutex
-	var clients, got []string
+	var clients []string
+	var got []published
 	b.connack = func(n int, p *packet.Connect) reply {
 		clients = append(clients, string(p.ClientID))
 		return acceptConnect(n, p)
@@ -31,7 +31,7 @@ func TestPost(t *testing.T) {
 	b.reply = func(p *packet.Publish) reply {
 		mu.Lock()
 		defer mu.Unlock()
-		got = append(got, fmt.Sprintf("%s=%s %v", p.Topic, p.Payload, p.Retain))
+		got = append(got, publishedOf(p))
 		if strings.HasSuffix(string(p.Topic), "forbidden") {
 			return disconnect(packet.NotAuthorized)
 		}
@@ -69,9 +69,14 @@ func TestPost(t *testing.T) {
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
-	want := []string{"x/cistern.status/plant/a=1 true", "x/cistern.status/plant/a= true", "x/cistern.status/plant/forbidden=1 true", "x/cistern.status/plant/b=2 true"}
+	want := []published{
+		{topic: "x/cistern.status/plant/a", value: "1", retain: true},
+		{topic: "x/cistern.status/plant/a", value: "", retain: true},
+		{topic: "x/cistern.status/plant/forbidden", value: "1", retain: true},
+		{topic: "x/cistern.status/plant/b", value: "2", retain: true},
+	}
 	if !slices.Equal(got, want) || !slices.Equal(clients, []string{"c", "c-status", "c-status"}) {
-		t.Errorf("got %q from clients %q, want %q", got, clients, want)
+		t.Errorf("got %+v from clients %q, want %+v", got, clients, want)
 	}
 	if topic := s.topicOf(metadata.PartitionID{Stream: "mqtt"}, []byte("cistern.status/plant/a")); topic != "x/mqtt/0" {
 		t.Errorf("a record has the topic %s", topic)

@@ -3,7 +3,6 @@ package mqttsink
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"testing"
@@ -115,31 +114,36 @@ func TestNoBatchOvertakesFailedOne(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	results := make(chan string, 10)
+	type result struct {
+		offset    int64
+		withdrawn bool
+		kind      drain.ErrorKind
+	}
+	results := make(chan result, 10)
 	send := func(offset int64, sequence int32) {
 		t.Helper()
 		b, _ := log.Read(offset, nil, 0) // one batch
 		h, _ := batch.ParseHeader(b)
 		sender.Send(b, &h, sequence, func(_ int64, err error) {
-			results <- fmt.Sprintf("%d %v %v", offset, errors.Is(err, errWithdrawn), drain.KindOf(err))
+			results <- result{offset: offset, withdrawn: errors.Is(err, errWithdrawn), kind: drain.KindOf(err)}
 		})
 	}
-	expect := func(want ...string) {
+	expect := func(want ...result) {
 		t.Helper()
 		for _, w := range want {
 			if got := await.Value(t, results, "a result"); got != w {
-				t.Errorf("result %q, want %q", got, w)
+				t.Errorf("got %+v, want %+v", got, w)
 			}
 		}
 	}
 	send(0, 0)
 	send(5, 5)
-	expect("0 false retry", "5 false corrupt")
+	expect(result{offset: 0, kind: drain.Retry}, result{offset: 5, kind: drain.Corrupt})
 	send(10, 10)
 	send(15, 15)
-	expect("10 true retry", "15 true retry")
+	expect(result{offset: 10, withdrawn: true, kind: drain.Retry}, result{offset: 15, withdrawn: true, kind: drain.Retry})
 	send(10, 5) // the sequence number of the dead-lettered batch
-	expect("10 false retry")
+	expect(result{offset: 10, kind: drain.Retry})
 	sender.Close()
 	cancel()
 	if err := await.Value(t, ended, "the sink to stop"); err != nil {

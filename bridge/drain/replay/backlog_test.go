@@ -34,8 +34,10 @@ func TestBacklogSearch(t *testing.T) {
 		if diff := cmp.Diff(want, m.Ranges); diff != "" {
 			t.Errorf("pages of %s: ranges (-want +got):\n%s", limit, diff)
 		}
-		if got, want := [3]int64{m.Matching.Records, m.Others.Records, m.Unreadable}, [3]int64{5, 3, 1}; got != want {
-			t.Errorf("pages of %s: matching, other and unreadable records: got %d, want %d", limit, got, want)
+		type records struct{ matching, others, unreadable int64 }
+		got := records{matching: m.Matching.Records, others: m.Others.Records, unreadable: m.Unreadable}
+		if want := (records{matching: 5, others: 3, unreadable: 1}); got != want {
+			t.Errorf("pages of %s: got %+v, want %+v", limit, got, want)
 		}
 	}
 }

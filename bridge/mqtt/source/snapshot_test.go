@@ -59,9 +59,21 @@ func TestEchoes(t *testing.T) {
 	e.expect(x, now.Add(echoTimeout))
 	e.expect(x, now.Add(echoTimeout))
 	later := now.Add(echoTimeout + 1)
-	got := fmt.Sprint(e.take(x, now), e.take(y, later), e.take(x, later), e.take(x, later), e.take(x, later))
-	if want := "true false true true false"; got != want {
-		t.Errorf("recognized: got %s, want %s", got, want)
+	for _, step := range []struct {
+		name   string
+		p      *packet.Publish
+		at     time.Time
+		isEcho bool
+	}{
+		{name: "x in time", p: x, at: now, isEcho: true},
+		{name: "y after its timeout", p: y, at: later},
+		{name: "the second x", p: x, at: later, isEcho: true},
+		{name: "the third x", p: x, at: later, isEcho: true},
+		{name: "one x more than expected", p: x, at: later},
+	} {
+		if got := e.take(step.p, step.at); got != step.isEcho {
+			t.Errorf("%s: recognized as an echo: got %t, want %t", step.name, got, step.isEcho)
+		}
 	}
 	for i := range 2 * maxEchoes {
 		e.expect(&packet.Publish{Payload: fmt.Append(nil, i)}, later)
