@@ -70,10 +70,10 @@ func TestPost(t *testing.T) {
 		t.Error(err)
 	}
 	want := []published{
-		{topic: "x/cistern.status/plant/a", value: "1", retain: true},
-		{topic: "x/cistern.status/plant/a", value: "", retain: true},
-		{topic: "x/cistern.status/plant/forbidden", value: "1", retain: true},
-		{topic: "x/cistern.status/plant/b", value: "2", retain: true},
+		{topic: "x/cistern.status/plant/a", value: "1", qos: 1, retain: true},
+		{topic: "x/cistern.status/plant/a", value: "", qos: 1, retain: true},
+		{topic: "x/cistern.status/plant/forbidden", value: "1", qos: 1, retain: true},
+		{topic: "x/cistern.status/plant/b", value: "2", qos: 1, retain: true},
 	}
 	if !slices.Equal(got, want) || !slices.Equal(clients, []string{"c", "c-status", "c-status"}) {
 		t.Errorf("got %+v from clients %q, want %+v", got, clients, want)
