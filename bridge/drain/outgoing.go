@@ -166,8 +166,8 @@ func (a *attempt) buildFromChunk(h *batch.Header) (bool, error) {
 	}
 	a.ready = &outBatch{bytes: out.Bytes, header: out.Header, stored: *h, merge: o.Merge, hasTimes: o.OriginalTime, full: full, used: out.Used,
 		timeStats: out.TimeStats, stampedAt: o.Times.Now, builtAt: a.d.cfg.Now(), clockAhead: a.traits.ClockAhead, memory: c}
-	if out.Copied {
-		a.ready.memory = a.accountFor(out.Bytes)
+	if out.Copied { // charged without waiting, so each flow may exceed the budget by one batch
+		a.ready.memory = &chunk{buf: out.Bytes, ticket: a.d.budget.charge(cap(out.Bytes)), pool: &a.d.pool}
 	}
 	if a.ready.oldest, err = checkOutBatch(&out, run, &o); err != nil {
 		return false, &Error{Kind: Denied, Err: fmt.Errorf("building a batch from the records at offset %d: %w", a.next, err)}
@@ -233,12 +233,6 @@ func checkOutBatch(p *rebatch.OutBatch, run []byte, o *rebatch.Options) (oldest 
 		return 0, fmt.Errorf("it has offsets %d to %d and uses %d bytes, not %d", p.Header.BaseOffset, end-1, p.Used, used)
 	}
 	return oldest, nil
-}
-
-// accountFor charges the memory of a newly built batch to the budget. Each flow may exceed the budget by one
-// batch.
-func (a *attempt) accountFor(b []byte) *chunk {
-	return &chunk{buf: b, ticket: a.d.budget.charge(cap(b)), pool: &a.d.pool}
 }
 
 // discardReady drops a batch that was built but not sent.

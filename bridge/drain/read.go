@@ -156,8 +156,9 @@ func (a *attempt) handleReadError(err error) error {
 	if errors.Is(err, segstore.ErrOffsetOutOfRange) && a.log.StartOffset() > a.next && len(a.inFlight) == 0 {
 		return nil // retention got there first; read will find the gap
 	}
-	if unreadable, ok := errors.AsType[*segstore.UnreadableError](err); ok {
-		return a.awaitDisk(unreadable)
+	if u, ok := errors.AsType[*segstore.UnreadableError](err); ok {
+		// Only an operator can skip such records. In a site, the Repairer fetches them automatically.
+		return a.awaitRecords(fmt.Sprintf("the disk can't read records %d to %d; retrying: %v", u.FirstOffset, u.LastOffset, u.Cause))
 	}
 	lost, ok := errors.AsType[*segstore.CorruptError](err)
 	if ok {

@@ -75,12 +75,6 @@ func (a *attempt) repair(lost *segstore.CorruptError) error {
 	return a.awaitRecords(fmt.Sprintf("the local disk lost records %d to %d; waiting for another replica to restore them", lost.FirstOffset, lost.LastOffset))
 }
 
-// awaitDisk waits for records that the disk fails to read. Only an operator can skip them. In a site, the
-// Repairer fetches them automatically.
-func (a *attempt) awaitDisk(u *segstore.UnreadableError) error {
-	return a.awaitRecords(fmt.Sprintf("the disk can't read records %d to %d; retrying: %v", u.FirstOffset, u.LastOffset, u.Cause))
-}
-
 // awaitRecords makes the attempt read again after RepairInterval, or when the next repair finishes. It
 // returns errRepairing.
 func (a *attempt) awaitRecords(reason string) error {

@@ -212,29 +212,26 @@ func (p *partition) run(ctx context.Context) {
 	defer p.setRunning(false)
 	for ctx.Err() == nil {
 		p.mu.Lock()
-		hold := p.hold
-		var t *runHandle
-		var flowCtx context.Context
-		if hold == nil {
-			flowCtx, t = newRunHandle(ctx)
-			p.currentRun = t
-		}
-		paused := p.paused
-		p.mu.Unlock()
-		switch {
-		case t == nil:
+		if hold := p.hold; hold != nil {
+			p.mu.Unlock()
 			_ = chans.Await(ctx, hold)
 			continue
-		case paused:
+		}
+		flowCtx, stop := context.WithCancel(ctx)
+		handle := &runHandle{stop: stop, ended: make(chan struct{})}
+		p.currentRun = handle // in the same critical section, so that an admin request either holds this run back or can stop it
+		paused := p.paused
+		p.mu.Unlock()
+		if paused {
 			<-flowCtx.Done()
-		default:
+		} else {
 			p.drain(flowCtx)
 		}
 		p.mu.Lock()
 		p.currentRun = nil
 		p.mu.Unlock()
-		t.stop()
-		close(t.ended)
+		stop()
+		close(handle.ended)
 	}
 }
 
@@ -242,11 +239,6 @@ func (p *partition) run(ctx context.Context) {
 type runHandle struct {
 	stop  context.CancelFunc
 	ended chan struct{}
-}
-
-func newRunHandle(ctx context.Context) (context.Context, *runHandle) {
-	ctx, cancel := context.WithCancel(ctx)
-	return ctx, &runHandle{stop: cancel, ended: make(chan struct{})}
 }
 
 func (p *partition) setRunning(on bool) {

@@ -96,9 +96,7 @@ func (c *conn) shouldTruncate(h packet.Header, err error) bool {
 	if c.version == 0 || h.Type != packet.TypePublish {
 		return false
 	}
-	var wrong *packet.Error
-	oversized := errors.As(err, &wrong) && wrong.Reason == packet.PacketTooLarge
-	if !oversized {
+	if wrong, ok := errors.AsType[*packet.Error](err); !ok || wrong.Reason != packet.PacketTooLarge {
 		return false
 	}
 	return c.version != packet.V5 || c.s.invalid.isRepeat(c.sessionKey, h, 0)
