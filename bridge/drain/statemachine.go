@@ -1251,15 +1251,6 @@ func (e *sequenceErrors) add(position int64, kind ErrorKind) {
 	*e = sequenceErrors{position: position, count: e.count + 1, kind: kind, pending: true}
 }
 
-// newProducerAt returns the error count from which the flow switches to a new producer ID. A single [OutOfSequence]
-// error is tolerated, because it can result from a race with another drainer.
-func (e *sequenceErrors) newProducerAt() int {
-	if e.kind == UnknownProducer {
-		return 1
-	}
-	return 2
-}
-
 // exhausted reports whether the errors have outlasted two lookups. One is not enough for any kind, since it may have
 // found the producer listed again, and kept its ID.
 func (e *sequenceErrors) exhausted() bool { return e.count > 2 }
@@ -1276,7 +1267,7 @@ func (f *flow) handleSequenceError(ctx context.Context, l *lookup, found lookupR
 	case c.First > c.Base && !found.hasAcked() && !found.unknown:
 		c.Begin(f.d.cfg.Now(), c.Target, c.UpstreamOffset) // an empty topic accepts only 0 as the first sequence number
 		f.setCursor(c)
-	case r.count >= r.newProducerAt():
+	case r.kind == UnknownProducer || r.count > 1: // a single OutOfSequence can result from a race with another drainer
 		if err := f.replaceProducer(ctx, l, found); err != nil {
 			return err
 		}

@@ -18,7 +18,10 @@ func (c *conn) enqueue(p *packet.Publish) (seq uint64, isNew bool, err error) {
 		c.s.count.duplicates.Inc()
 		return 0, false, nil
 	}
-	if err := c.awaitWindow(); err != nil {
+	// After an outage, some MQTT 5 clients ignore the Receive Maximum and send their entire queue. They are made to
+	// wait rather than disconnected, because they would only send everything again.
+	c.awaitAcks(func() bool { return c.acks.Len() >= c.s.limits.ReceiveMaximum && c.checkStop() == nil })
+	if err := c.checkStop(); err != nil {
 		return 0, false, err
 	}
 	if p.QoS == 2 {
@@ -41,14 +44,6 @@ func (c *conn) isDuplicate(p *packet.Publish) bool {
 		c.ack(packet.TypePubrec, p.PacketID, packet.Success)
 	}
 	return found
-}
-
-// awaitWindow waits until the number of uncommitted messages is below the Receive Maximum. After an outage,
-// some MQTT 5 clients ignore that limit and send their entire queue. They are not disconnected, because they
-// would only send everything again. mu must be held.
-func (c *conn) awaitWindow() error {
-	c.awaitAcks(func() bool { return c.acks.Len() >= c.s.limits.ReceiveMaximum && c.checkStop() == nil })
-	return c.checkStop()
 }
 
 // Complete implements ingest.Completion. It is called by the Appender and never blocks, since that would
