@@ -10,7 +10,9 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// This file takes a client's PUBLISH to the log and to the subscribers, and decides how it is acknowledged.
+// This file takes a client's PUBLISH to the log and to the subscribers, and decides how it is acknowledged. The
+// Appender is its entrance to the log: it batches records and sends them to their partition's leader, which may be
+// another gateway. A record is committed once it is on disk on all in-sync replicas.
 //
 // # From PUBLISH to PUBACK
 //
@@ -29,9 +31,9 @@ import (
 // # Three ways to the subscribers
 //
 //	                                                     way            reaches
-//	submit ─┬─ QoS 0 ──────────────────────────────────▶ early          caught-up subscribers on this gateway
-//	        └─▶ store ─┬─ committed ───────────────────▶ from the log   all subscribers
-//	                   └─ disk full, QoS 0 or 1 ───────▶ unstored       caught-up subscribers on all gateways
+//	submit ─┬─ first, if QoS 0 ────────────────────────▶ early          caught-up subscribers on this gateway
+//	        └─ then store ─┬─ committed ───────────────▶ from the log   all subscribers
+//	                       └─ disk full, QoS 0 or 1 ───▶ unstored       caught-up subscribers on all gateways
 //
 // From the log is the normal way. Nothing here calls the subscribers: on every gateway, package fanout reads the
 // committed records. This is the only way that delivers at QoS 1 or 2, or reaches a subscriber that is behind or
@@ -42,10 +44,10 @@ import (
 //
 // Unstored delivery keeps the site's devices talking to each other when the backlog has filled a disk, which can
 // last for weeks. A live copy, which is the message in memory, takes the place of the record. It is delivered at
-// QoS 0, and retained if it has that flag. If the Appender or the client's disk quota rejects the record at once, the
-// copy is made then (publishUnstored). But the partition's leader may reject it later, or be unable to commit it,
-// and by then the packet is gone. So while a disk may be full, the copy is made beforehand and kept in a watchList
-// until the result is known (store).
+// QoS 0, and retained if it has that flag. If the Appender or the client's disk quota reports a full disk at once, the
+// copy is made then (publishUnstored). But the leader may report it later, or be stuck behind full followers, and by
+// then the packet is gone. So while a disk is nearly full, or was full recently, the copy is made beforehand and kept
+// in a watchList until the result is known (store).
 //
 // A QoS 0 message can take several ways, and the fan-out delivers it to each subscriber only once. A QoS 1
 // message that was delivered unstored arrives again from the log, once its publisher has resent it and there is
@@ -61,14 +63,18 @@ import (
 //	no buffer space in the Appender         dropped, unless it is large  the connection waits
 //	other errors, such as too few replicas  dropped                      deferred
 //
-// A rejected message goes to the stream for rejected messages instead of its own (rejectMessage). At QoS 1 and 2
-// it is then acknowledged, in MQTT 5 with an error code, because the client would otherwise resend it forever.
+// A message that can never be stored is rejected (rejectMessage). It goes to the stream for rejected messages instead
+// of its own. At QoS 1 and 2 it is then acknowledged, in MQTT 5 with an error code, because the client would otherwise
+// resend it forever.
 //
-// A deferred message is not acknowledged (deferAck). Clients resend only when they reconnect, so the connection is
-// closed after Limits.ResendDelay. Until then, the client's later QoS 1 and 2 messages for that partition are
-// deferred too, to keep them in order. While the disk is full, a client that the site depends on stays connected
-// (shouldResend). If a record fails after the Appender has accepted it, later ones may already be on their way, so the
-// connection is closed without that delay (conn.Complete).
+// A message that may be stored later is deferred (deferAck), and not acknowledged. Clients resend only when they
+// reconnect, so the connection is closed after Limits.ResendDelay. Until then, the client's later QoS 1 and 2 messages
+// for that partition are deferred too, to keep them in order. There are two exceptions to that delay:
+//
+//   - While the disk is full, resending is pointless. A client that takes part in local traffic, because it subscribes,
+//     has a will, or publishes at QoS 0 or to a local stream, stays connected until there is space (shouldResend).
+//   - If a record fails after the Appender has accepted it, later ones may already be on their way. The connection is
+//     then closed at once, whatever the cause (conn.Complete).
 //
 // # Goroutines and locks
 //
