@@ -10,9 +10,9 @@ import (
 // watchdog can call it frequently. If a flush hangs, it blocks until ctx is done and returns the context's
 // cause. It returns [ErrClosed] if the store is closed.
 func (s *Store) AwaitCommitters(ctx context.Context) error {
-	for _, l := range s.lanes {
+	for _, ln := range s.lanes {
 		ended := make(chan struct{})
-		if !l.submit(&Group{Done: func(*Group) { close(ended) }}) {
+		if !ln.submit(&Group{Done: func(*Group) { close(ended) }}) {
 			return ErrClosed
 		}
 		if chans.Await(ctx, ended) != nil {

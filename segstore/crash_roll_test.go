@@ -50,12 +50,12 @@ func (r *tornRoll) append(size int) {
 
 // roll appends records until one lands in a new segment, and returns the files of both segments.
 func (r *tornRoll) roll(size int) (sealed, begun string) {
-	l := r.s.Log(pid(0)).lane
-	slot := l.slot
-	for l.slot == slot {
+	ln := r.s.Log(pid(0)).lane
+	slot := ln.slot
+	for ln.slot == slot {
 		r.append(size)
 	}
-	return r.s.pool.path(slot), r.s.pool.path(l.slot)
+	return r.s.pool.path(slot), r.s.pool.path(ln.slot)
 }
 
 // cutPower stops the store abruptly. The disk keeps all writes unless the test calls lose.
@@ -159,7 +159,7 @@ func TestTornSegmentBehindOldFooterStaysHidden(t *testing.T) {
 	// cutRollIntoFirst returns the disk as it was before the first commit in that slot.
 	cutRollIntoFirst := func() (before *vfstest.PowerCut) {
 		r.disk.BeforeEach(func(op string, crash vfstest.Crash) {
-			if l := r.s.Log(pid(0)).lane; before == nil && op == "write "+first && l.pos == 0 && r.s.pool.path(l.slot) == first {
+			if ln := r.s.Log(pid(0)).lane; before == nil && op == "write "+first && ln.pos == 0 && r.s.pool.path(ln.slot) == first {
 				before = crash(0, vfstest.Tear{Unsynced: vfstest.Kept})
 			}
 		})

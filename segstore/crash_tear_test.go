@@ -27,18 +27,18 @@ var slotHistories = map[string]int{"fresh": 0, "reused after small commits": 100
 
 // nextFirstWrite appends records of the given size until one is the first in a new segment.
 func (r *tornRoll) nextFirstWrite(size int) *firstWrite {
-	l := r.s.Log(pid(0)).lane
-	w := &firstWrite{sealed: r.s.pool.path(l.slot)}
+	ln := r.s.Log(pid(0)).lane
+	w := &firstWrite{sealed: r.s.pool.path(ln.slot)}
 	r.s.pool.refill(r.t.Context(), r.s.spareSlots())
 	r.disk.BeforeEach(func(op string, crash vfstest.Crash) {
-		if l.pos == 0 && op == "write "+r.s.pool.path(l.slot) && w.before == nil {
+		if ln.pos == 0 && op == "write "+r.s.pool.path(ln.slot) && w.before == nil {
 			w.before = crash(0, vfstest.Tear{Unsynced: vfstest.Kept})
 		}
 	})
 	_, w.begun = r.roll(size)
 	r.disk.BeforeEach(func(string, vfstest.Crash) {})
 	w.after = r.disk.Crash(0, vfstest.Tear{Unsynced: vfstest.Kept})
-	w.end = l.pos
+	w.end = ln.pos
 	w.confirmed = slices.Clone(r.confirmed[:len(r.confirmed)-1])
 	return w
 }

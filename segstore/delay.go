@@ -72,32 +72,32 @@ func (c *CommitDelay) Waited(arrived int) {
 // awaitGroups waits until the expected number of groups is queued or the delay has elapsed. In a site, the
 // sources are the partitions this gateway leads plus one fetcher for every other leader. A standalone gateway
 // has a single source, whose groups are delayed by package ingest instead.
-func (l *lane) awaitGroups(timer *time.Timer) {
-	first, stopped := l.queued()
+func (ln *lane) awaitGroups(timer *time.Timer) {
+	first, stopped := ln.queued()
 	here := first
 	waited := false
 	for first > 0 && !stopped {
-		wait := l.delay.Wait(here, time.Now())
+		wait := ln.delay.Wait(here, time.Now())
 		if wait == 0 {
 			break
 		}
 		timer.Reset(wait)
 		select {
-		case <-l.signal:
+		case <-ln.signal:
 		case <-timer.C:
 		}
 		waited = true
-		here, stopped = l.queued()
+		here, stopped = ln.queued()
 	}
 	if waited {
-		l.delay.Waited(here - first)
+		ln.delay.Waited(here - first)
 	}
 }
 
-func (l *lane) queued() (groups int, stopped bool) {
-	l.queueMu.Lock()
-	defer l.queueMu.Unlock()
-	return len(l.queue), l.stopped
+func (ln *lane) queued() (groups int, stopped bool) {
+	ln.queueMu.Lock()
+	defer ln.queueMu.Unlock()
+	return len(ln.queue), ln.stopped
 }
 
 // severalSources reports whether the groups may come from several sources, which is the case if their logs

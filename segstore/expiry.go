@@ -44,8 +44,8 @@ func (s *Store) expire() {
 	cursorsAreExact := s.opened.Clean && s.unreplicated.Load()
 	mayDrop := cursorsAreExact || s.clock.since(s.clock.ageBase) >= dropInterval
 	clock := s.ageClock()
-	for _, g := range s.Logs() {
-		if g.expire(clock, mayDrop) {
+	for _, l := range s.Logs() {
+		if l.expire(clock, mayDrop) {
 			mustSave = true
 		}
 	}

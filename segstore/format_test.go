@@ -40,14 +40,14 @@ func msgpackArray(fields ...any) []byte {
 // writeSnapshot returns a function that commits a snapshot with arbitrary fields.
 func writeSnapshot(fields ...any) func(*Store) error {
 	return func(s *Store) error {
-		l := s.stateLane()
-		l.writeMu.Lock()
-		defer l.writeMu.Unlock()
-		l.enc.Reset(l.header, l.pos)
-		l.enc.End(append(l.enc.Begin(segment.FrameSnapshot, 0), msgpackArray(fields...)...))
-		l.changes = append(l.changes, &change{})
-		l.flush()
-		return l.failure
+		ln := s.stateLane()
+		ln.writeMu.Lock()
+		defer ln.writeMu.Unlock()
+		ln.enc.Reset(ln.header, ln.pos)
+		ln.enc.End(append(ln.enc.Begin(segment.FrameSnapshot, 0), msgpackArray(fields...)...))
+		ln.changes = append(ln.changes, &change{})
+		ln.flush()
+		return ln.failure
 	}
 }
 

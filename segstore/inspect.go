@@ -113,8 +113,8 @@ func (in *Inspector) Names() map[uint32]metadata.PartitionID {
 		for id := range s.segments.byID {
 			in.live[id] = true
 		}
-		for ref, g := range s.refs {
-			if id := g.Partition(); id.Stream != "" {
+		for ref, l := range s.refs {
+			if id := l.Partition(); id.Stream != "" {
 				in.names[ref] = id
 			}
 		}

@@ -153,37 +153,37 @@ func (l *Log) Barrier() <-chan struct{} {
 	return done
 }
 
-// submit queues a group, or returns false if the lane has stopped. It acquires l.queueMu.
-func (l *lane) submit(g *Group) bool {
-	l.queueMu.Lock()
-	stopped := l.stopped
+// submit queues a group, or returns false if the lane has stopped. It acquires ln.queueMu.
+func (ln *lane) submit(g *Group) bool {
+	ln.queueMu.Lock()
+	stopped := ln.stopped
 	if !stopped {
 		if g.Delay > 0 {
 			g.due = time.Now().Add(g.Delay)
 		}
-		l.queue = append(l.queue, g)
+		ln.queue = append(ln.queue, g)
 	}
-	l.queueMu.Unlock()
+	ln.queueMu.Unlock()
 	switch {
 	case stopped:
 		return false
 	case g.Delay > 0:
-		time.AfterFunc(g.Delay, l.wake)
+		time.AfterFunc(g.Delay, ln.wake)
 	default:
-		l.wake()
+		ln.wake()
 	}
 	return true
 }
 
 // wake wakes the lane's goroutine.
-func (l *lane) wake() { chans.Wake(l.signal) }
+func (ln *lane) wake() { chans.Wake(ln.signal) }
 
-// isDue reports whether a queued group's delay has expired or the lane is stopping. It acquires l.queueMu.
-func (l *lane) isDue() bool {
-	l.queueMu.Lock()
-	defer l.queueMu.Unlock()
+// isDue reports whether a queued group's delay has expired or the lane is stopping. It acquires ln.queueMu.
+func (ln *lane) isDue() bool {
+	ln.queueMu.Lock()
+	defer ln.queueMu.Unlock()
 	now := time.Now()
-	return l.stopped || slices.ContainsFunc(l.queue, func(g *Group) bool { return !g.due.After(now) })
+	return ln.stopped || slices.ContainsFunc(ln.queue, func(g *Group) bool { return !g.due.After(now) })
 }
 
 // Commit submits entries for one lane, waits until they are on disk, and returns them along with the first
@@ -212,22 +212,22 @@ func fail(g *Group, err error) {
 }
 
 // run is the lane's goroutine. It repeatedly commits all queued groups together until stop is called.
-func (l *lane) run() {
-	defer close(l.done)
+func (ln *lane) run() {
+	defer close(ln.done)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	for range l.signal {
-		if !l.isDue() {
+	for range ln.signal {
+		if !ln.isDue() {
 			continue
 		}
-		l.awaitGroups(timer)
-		l.queueMu.Lock()
-		groups := l.queue
-		stopped := l.stopped
-		l.queue = nil
-		l.queueMu.Unlock()
+		ln.awaitGroups(timer)
+		ln.queueMu.Lock()
+		groups := ln.queue
+		stopped := ln.stopped
+		ln.queue = nil
+		ln.queueMu.Unlock()
 		if len(groups) > 0 {
-			l.commitAll(groups)
+			ln.commitAll(groups)
 		}
 		if stopped {
 			return
@@ -236,189 +236,189 @@ func (l *lane) run() {
 }
 
 // commitAll commits groups, calls their Done functions with no lock held, and updates the group commit delay.
-func (l *lane) commitAll(groups []*Group) {
+func (ln *lane) commitAll(groups []*Group) {
 	began := time.Now()
 	several := severalSources(groups)
-	l.commit(groups)
+	ln.commit(groups)
 	for _, g := range groups {
 		g.Done(g)
 	}
 	if several {
 		now := time.Now()
-		queued, _ := l.queued()
-		l.delay.Ended(len(groups)+queued, now.Sub(began), now)
+		queued, _ := ln.queued()
+		ln.delay.Ended(len(groups)+queued, now.Sub(began), now)
 	}
 }
 
 // stop waits until the queued groups are done and the goroutine has exited. The caller must not hold any
 // lock.
-func (l *lane) stop() {
-	l.queueMu.Lock()
-	l.stopped = true
-	l.queueMu.Unlock()
-	l.wake()
-	<-l.done
+func (ln *lane) stop() {
+	ln.queueMu.Lock()
+	ln.stopped = true
+	ln.queueMu.Unlock()
+	ln.wake()
+	<-ln.done
 }
 
 // save makes a state change durable with the next commit. The caller must not hold any lock.
-func (l *lane) save(c *change) error {
+func (ln *lane) save(c *change) error {
 	done := make(chan struct{})
-	if !l.submit(&Group{change: c, Done: func(*Group) { close(done) }}) {
+	if !ln.submit(&Group{change: c, Done: func(*Group) { close(done) }}) {
 		return ErrClosed
 	}
 	<-done
 	return c.err
 }
 
-// commit writes groups in as few commits as possible. It acquires l.writeMu.
-func (l *lane) commit(groups []*Group) {
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
+// commit writes groups in as few commits as possible. It acquires ln.writeMu.
+func (ln *lane) commit(groups []*Group) {
+	ln.writeMu.Lock()
+	defer ln.writeMu.Unlock()
 	var rejected [forState]error // by space class; after ErrFull, later entries are rejected too, to preserve each log's order
 	for _, g := range groups {
 		if g.change != nil {
-			l.stageChange(g.change)
+			ln.stageChange(g.change)
 		}
 		for i := range g.Entries {
 			e := &g.Entries[i]
-			d := e.Log.spaceClass()
-			if e.Err = rejected[d]; e.Err == nil {
-				e.Err = l.stageOrAwaitSlot(e)
+			class := e.Log.spaceClass()
+			if e.Err = rejected[class]; e.Err == nil {
+				e.Err = ln.stageOrAwaitSlot(e)
 			}
 			if errors.Is(e.Err, ErrFull) {
-				rejected[d] = e.Err
+				rejected[class] = e.Err
 			}
 		}
 	}
-	l.flush()
-	if l.enc.Cap() > maxRetainedEncoderBytes && !l.begun {
-		l.enc = segment.Encoder{}
+	ln.flush()
+	if ln.enc.Cap() > maxRetainedEncoderBytes && !ln.begun {
+		ln.enc = segment.Encoder{}
 	}
 }
 
 // stageOrAwaitSlot is like stage, but if freed slots cannot be used until the list of live segments is
-// written, it has another lane write the list, and returns ErrFull only if no lane can. l.writeMu must be
+// written, it has another lane write the list, and returns ErrFull only if no lane can. ln.writeMu must be
 // held. It is released between commits, because lanes must not wait for each other's locks.
-func (l *lane) stageOrAwaitSlot(e *Entry) error {
-	pool := l.store.pool
+func (ln *lane) stageOrAwaitSlot(e *Entry) error {
+	pool := ln.store.pool
 	for {
 		listed := pool.durableMark()
-		if err := l.stage(e); !errors.Is(err, errSlotsPending) {
+		if err := ln.stage(e); !errors.Is(err, errSlotsPending) {
 			return err
 		}
-		l.writeMu.Unlock()
-		l.store.listLiveInAnyLane()
-		l.writeMu.Lock()
+		ln.writeMu.Unlock()
+		ln.store.listLiveInAnyLane()
+		ln.writeMu.Lock()
 		if pool.needsLiveList() && pool.durableMark() == listed {
-			l.setFull(e.Log.spaceClass(), ErrFull)
+			ln.setFull(e.Log.spaceClass(), ErrFull)
 			return ErrFull
 		}
 	}
 }
 
 // flush writes and syncs the open commit and notifies its logs and groups. On error, it marks the lane as
-// failed and fails every entry in the commit. l.writeMu must be held.
-func (l *lane) flush() {
-	if len(l.staged)+len(l.changes) == 0 {
+// failed and fails every entry in the commit. ln.writeMu must be held.
+func (ln *lane) flush() {
+	if len(ln.staged)+len(ln.changes) == 0 {
 		return
 	}
 	var stateKeys []string
 	flushed := make(chan struct{})
-	l.flushDone.Store(&flushed)
-	err := l.flushes.Measure(func() (err error) {
-		stateKeys, err = l.write()
+	ln.flushDone.Store(&flushed)
+	err := ln.flushes.Measure(func() (err error) {
+		stateKeys, err = ln.write()
 		return err
 	})
-	l.flushDone.Store(nil)
+	ln.flushDone.Store(nil)
 	close(flushed)
-	l.begun = false
+	ln.begun = false
 	if err != nil {
-		l.store.state.setDirty(stateKeys)
-		l.markFailed(err)
-		l.undo()
+		ln.store.state.setDirty(stateKeys)
+		ln.markFailed(err)
+		ln.undo()
 	} else {
-		l.publish()
+		ln.publish()
 	}
-	for _, p := range l.staged {
+	for _, p := range ln.staged {
 		p.entry.Log.open = openNone
 	}
-	for _, c := range l.changes {
-		if c.err = l.failure; c.err == nil {
-			l.store.state.saved(c)
+	for _, c := range ln.changes {
+		if c.err = ln.failure; c.err == nil {
+			ln.store.state.saved(c)
 		}
 	}
-	l.changes = nil
-	clear(l.staged)
-	l.staged = l.staged[:0]
-	clear(l.shared)
-	l.shared = l.shared[:0]
+	ln.changes = nil
+	clear(ln.staged)
+	ln.staged = ln.staged[:0]
+	clear(ln.shared)
+	ln.shared = ln.shared[:0]
 }
 
-// write writes and syncs the open commit and returns the keys of the state entries it included. l.writeMu
+// write writes and syncs the open commit and returns the keys of the state entries it included. ln.writeMu
 // must be held.
-func (l *lane) write() (stateKeys []string, err error) {
-	l.recordEpochs()
-	stateKeys, mark := l.appendState()
-	data := l.enc.Finish(l.seq, l.store.clock.age(), l.store.clock.Wall().UnixMilli())
-	l.shareWithFollowers(data)
-	if l.pos == 0 {
+func (ln *lane) write() (stateKeys []string, err error) {
+	ln.recordEpochs()
+	stateKeys, mark := ln.appendState()
+	data := ln.enc.Finish(ln.seq, ln.store.clock.age(), ln.store.clock.Wall().UnixMilli())
+	ln.shareWithFollowers(data)
+	if ln.pos == 0 {
 		// Erase the footer left by the slot's previous segment.
-		if _, err := l.file.WriteAt(zeroPage, int64(l.header.SizeBytes)-segment.PageSize); err != nil {
+		if _, err := ln.file.WriteAt(zeroPage, int64(ln.header.SizeBytes)-segment.PageSize); err != nil {
 			return stateKeys, err
 		}
-		l.store.stats.bytesWritten.Add(segment.PageSize)
+		ln.store.stats.bytesWritten.Add(segment.PageSize)
 	}
-	if _, err := l.file.WriteAt(data, l.pos); err != nil {
+	if _, err := ln.file.WriteAt(data, ln.pos); err != nil {
 		return stateKeys, err
 	}
-	if err := l.file.Sync(); err != nil {
+	if err := ln.file.Sync(); err != nil {
 		return stateKeys, err
 	}
-	l.store.pool.makeSpare(mark)
-	l.store.stats.committed(len(data), len(l.staged))
-	l.store.stats.committedAt.Store(l.store.clock.age())
-	if l.pos == 0 {
-		l.register()
+	ln.store.pool.makeSpare(mark)
+	ln.store.stats.committed(len(data), len(ln.staged))
+	ln.store.stats.committedAt.Store(ln.store.clock.age())
+	if ln.pos == 0 {
+		ln.register()
 	}
-	l.pos += int64(len(data))
-	l.store.activeRemaining.Store(int64(l.header.SizeBytes) - l.pos)
-	l.syncedSeq.Store(l.seq)
-	l.inDoubt.Store(false) // this commit has reused the failed one's sequence number
-	l.seq++
+	ln.pos += int64(len(data))
+	ln.store.activeRemaining.Store(int64(ln.header.SizeBytes) - ln.pos)
+	ln.syncedSeq.Store(ln.seq)
+	ln.inDoubt.Store(false) // this commit has reused the failed one's sequence number
+	ln.seq++
 	return stateKeys, nil
 }
 
 var zeroPage = make([]byte, segment.PageSize)
 
-// register adds the segment to the store once its first commit is on disk. l.writeMu must be held.
-func (l *lane) register() {
-	seg := &segmentInfo{id: l.header.ID, slot: l.slot, lane: l.index, firstSeq: l.header.FirstSeq, size: int64(l.header.SizeBytes)}
-	l.activeMu.Lock()
-	l.active = seg
-	l.activeIndex = segment.Index{}
-	l.activeMu.Unlock()
-	l.store.segments.add(seg)
-	l.store.pool.makeSpare(l.snapMark)
-	l.store.manifestDue.Store(true)
-	l.addPart(l.snapPart)
-	l.batches = 0
+// register adds the segment to the store once its first commit is on disk. ln.writeMu must be held.
+func (ln *lane) register() {
+	seg := &segmentInfo{id: ln.header.ID, slot: ln.slot, lane: ln.index, firstSeq: ln.header.FirstSeq, size: int64(ln.header.SizeBytes)}
+	ln.activeMu.Lock()
+	ln.active = seg
+	ln.activeIndex = segment.Index{}
+	ln.activeMu.Unlock()
+	ln.store.segments.add(seg)
+	ln.store.pool.makeSpare(ln.snapMark)
+	ln.store.manifestDue.Store(true)
+	ln.addPart(ln.snapPart)
+	ln.batches = 0
 }
 
 // stageChange adds a state change to the open commit. State entries may use space that is off limits to
-// records, because drain cursors must be saved before segments can be freed. l.writeMu must be held.
-func (l *lane) stageChange(c *change) {
-	if c.err = l.reserve(c.size(), forState); c.err == nil {
-		c.appendTo(&l.enc)
-		l.changes = append(l.changes, c)
+// records, because drain cursors must be saved before segments can be freed. ln.writeMu must be held.
+func (ln *lane) stageChange(c *change) {
+	if c.err = ln.reserve(c.size(), forState); c.err == nil {
+		c.appendTo(&ln.enc)
+		ln.changes = append(ln.changes, c)
 	}
 }
 
-// commitChanges commits state changes and returns the first error. l.writeMu must be held.
-func (l *lane) commitChanges(changes ...*change) error {
+// commitChanges commits state changes and returns the first error. ln.writeMu must be held.
+func (ln *lane) commitChanges(changes ...*change) error {
 	for _, c := range changes {
-		l.stageChange(c)
+		ln.stageChange(c)
 	}
-	l.flush()
+	ln.flush()
 	for _, c := range changes {
 		if c.err != nil {
 			return c.err
@@ -428,26 +428,26 @@ func (l *lane) commitChanges(changes ...*change) error {
 }
 
 // markFailed puts the lane into the failed state after a write or sync error. At that point the contents of the
-// device are unknown, and a later sync could succeed even though data was lost. l.writeMu must be held.
-func (l *lane) markFailed(cause error) {
-	l.failure = fmt.Errorf("%w: %w", ErrFailed, cause)
-	reason := fmt.Sprintf("%s: %v", slotName(l.slot), cause)
-	l.failureReason.Store(&reason)
-	l.failed.Store(true)
-	l.inDoubt.Store(true)
-	l.store.stats.failures.Add(1)
-	l.store.log.Error("journal failed: nothing is acknowledged until its tail has been read back from the device",
-		"lane", l.name(), "segment", l.header.ID, "position", l.pos, "reason", cause)
-	l.store.wake()
+// device are unknown, and a later sync could succeed even though data was lost. ln.writeMu must be held.
+func (ln *lane) markFailed(cause error) {
+	ln.failure = fmt.Errorf("%w: %w", ErrFailed, cause)
+	reason := fmt.Sprintf("%s: %v", slotName(ln.slot), cause)
+	ln.failureReason.Store(&reason)
+	ln.failed.Store(true)
+	ln.inDoubt.Store(true)
+	ln.store.stats.failures.Add(1)
+	ln.store.log.Error("journal failed: nothing is acknowledged until its tail has been read back from the device",
+		"lane", ln.name(), "segment", ln.header.ID, "position", ln.pos, "reason", cause)
+	ln.store.wake()
 }
 
 // activeRun returns the log's batches in the active segment, starting with the one that may contain offset.
-// It acquires l.activeMu.
-func (l *lane) activeRun(ref uint32, offset int64) (run, bool) {
-	l.activeMu.RLock()
-	defer l.activeMu.RUnlock()
-	e := l.activeIndex[ref]
-	hasBatches := l.active != nil && e != nil && len(e.Refs) > 0
+// It acquires ln.activeMu.
+func (ln *lane) activeRun(ref uint32, offset int64) (run, bool) {
+	ln.activeMu.RLock()
+	defer ln.activeMu.RUnlock()
+	e := ln.activeIndex[ref]
+	hasBatches := ln.active != nil && e != nil && len(e.Refs) > 0
 	if !hasBatches {
 		return run{}, false
 	}
@@ -460,7 +460,7 @@ func (l *lane) activeRun(ref uint32, offset int64) (run, bool) {
 	if to < len(e.Refs) {
 		end = e.Refs[to].Offset
 	}
-	return run{seg: l.active, refs: append([]segment.BatchRef(nil), e.Refs[from:to]...), end: end}, true
+	return run{seg: ln.active, refs: append([]segment.BatchRef(nil), e.Refs[from:to]...), end: end}, true
 }
 
 // maxActiveRun limits how many batch references a reader copies while holding the lock.

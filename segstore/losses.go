@@ -72,9 +72,9 @@ func (s *Store) HasNewLosses(stream string) bool {
 // resets NewlyDropped. A loss that later grows is no longer dismissed. The change is durable unless an error
 // from [Store.SaveState] is returned.
 func (s *Store) DismissLosses() error {
-	for _, g := range s.Logs() {
-		if g.NewlyDropped() > 0 {
-			s.state.Put(dismissedPrefix+g.Partition().String(), binary.AppendVarint(nil, g.Dropped()))
+	for _, l := range s.Logs() {
+		if l.NewlyDropped() > 0 {
+			s.state.Put(dismissedPrefix+l.Partition().String(), binary.AppendVarint(nil, l.Dropped()))
 		}
 	}
 	s.updateLosses(func(all []loss) []loss {
@@ -89,9 +89,9 @@ func (s *Store) DismissLosses() error {
 // AddLoss adds records that no replica has anymore to Losses. It ignores records that are already in Losses,
 // have been drained or dropped, or were never acknowledged.
 func (s *Store) AddLoss(p metadata.PartitionID, first, last int64) {
-	if g := s.Log(p); g != nil {
+	if l := s.Log(p); l != nil {
 		// A table's reader continues without the records at once.
-		g.reportLoss(loss{First: first, Last: min(last, g.HighWatermark()-1), Final: metadata.IsTable(p.Stream)})
+		l.reportLoss(loss{First: first, Last: min(last, l.HighWatermark()-1), Final: metadata.IsTable(p.Stream)})
 	}
 }
 
@@ -159,17 +159,17 @@ func (s *Store) HasWithdrawnLoss() bool { return s.lossWithdrawn.Load() }
 // recheckLosses rereads the losses that are not final, which withdraws those that are readable.
 func (s *Store) recheckLosses() {
 	for _, x := range s.losses() {
-		g := s.logByRef(x.Ref)
-		if g == nil || x.Final {
+		l := s.logByRef(x.Ref)
+		if l == nil || x.Final {
 			continue
 		}
-		isDrainedHere := s.unreplicated.Load() || g.get(&g.cursor) >= 0
+		isDrainedHere := s.unreplicated.Load() || l.get(&l.cursor) >= 0
 		if isDrainedHere { // the drain has passed these without ConfirmLoss, so it did not need them
-			released := g.get(&g.released) // read first, since retention raises it together with the start
-			g.withdrawLosses(offsets{g.StartOffset(), released})
+			released := l.get(&l.released) // read first, since retention raises it together with the start
+			l.withdrawLosses(offsets{l.StartOffset(), released})
 		}
-		for at := max(x.First, g.StartOffset()); at <= x.Last; {
-			read, _ := g.readTo(g.synced, at, nil, holeReadBytes)
+		for at := max(x.First, l.StartOffset()); at <= x.Last; {
+			read, _ := l.readTo(l.synced, at, nil, holeReadBytes)
 			if at = batch.EndOffset(read); at == 0 {
 				break
 			}
@@ -277,21 +277,21 @@ func (s *Store) losses() (all []loss) {
 //
 // It returns the error from [Store.Commit] if a log cannot be moved forward.
 func (s *Store) SetWithoutReplicas() error {
-	for _, g := range s.Logs() {
-		at := g.get(&g.knownEnd)
-		if at <= g.EndOffset() {
+	for _, l := range s.Logs() {
+		at := l.get(&l.knownEnd)
+		if at <= l.EndOffset() {
 			continue
 		}
-		s.log.Warn("the disk lost drained or dropped records at the end of a log: the log continues after them", "partition", g.Partition(), "end", g.EndOffset(), "next", at)
-		g.mu.Lock()
-		if !s.opened.Clean && g.tailUnknown == 0 {
-			g.tailFirst = at
-			g.tailNext = at
-			g.tailUnknown = s.cfg.SegmentBytes
+		s.log.Warn("the disk lost drained or dropped records at the end of a log: the log continues after them", "partition", l.Partition(), "end", l.EndOffset(), "next", at)
+		l.mu.Lock()
+		if !s.opened.Clean && l.tailUnknown == 0 {
+			l.tailFirst = at
+			l.tailNext = at
+			l.tailUnknown = s.cfg.SegmentBytes
 		}
-		g.mu.Unlock()
-		if _, err := s.Commit(Entry{Log: g, Reset: true, Offset: at}); err != nil {
-			return fmt.Errorf("%s: skip past the drained records: %w", g.Partition(), err)
+		l.mu.Unlock()
+		if _, err := s.Commit(Entry{Log: l, Reset: true, Offset: at}); err != nil {
+			return fmt.Errorf("%s: skip past the drained records: %w", l.Partition(), err)
 		}
 	}
 	s.unreplicated.Store(true)
@@ -331,35 +331,35 @@ func (s *Store) findLostEnds(files []slotInfo) {
 	if s.maxLostBytes = s.pool.total + gone*s.cfg.SegmentBytes; len(files) == 0 {
 		s.maxLostBytes = s.pool.maxBytes
 	}
-	for _, l := range s.lanes {
+	for _, ln := range s.lanes {
 		unknown := (gone + unidentified) * s.cfg.SegmentBytes
 		sure := gone > 0
 		switch {
-		case l.active != nil:
-			unknown = l.missingBytes()
+		case ln.active != nil:
+			unknown = ln.missingBytes()
 			sure = unknown > 0
 		case len(files) == 0:
 			unknown = s.maxLostBytes
 			sure = true
 		}
-		if l.lostEnd {
+		if ln.lostEnd {
 			unknown = max(unknown, s.cfg.SegmentBytes)
 			sure = true
 		}
-		for _, g := range s.Logs() {
-			if g.lane != l || unknown == 0 {
+		for _, l := range s.Logs() {
+			if l.lane != ln || unknown == 0 {
 				continue
 			}
-			if len(g.epochs) == 0 && g.tailNext == 0 { // the log never had a batch
+			if len(l.epochs) == 0 && l.tailNext == 0 { // the log never had a batch
 				continue
 			}
-			if g.tailNext == 0 {
-				g.tailFirst = g.end
-				g.tailNext = g.end
+			if l.tailNext == 0 {
+				l.tailFirst = l.end
+				l.tailNext = l.end
 			}
-			g.tailUnknown = unknown
+			l.tailUnknown = unknown
 			if sure {
-				l.damaged.Store(true)
+				ln.damaged.Store(true)
 			}
 		}
 	}
@@ -385,12 +385,12 @@ func lostFiles(files []slotInfo, w *manifest) (gone, unidentified int64) {
 
 // missingBytes returns the number of bytes missing from the end of the active segment's file. It is only called
 // by Open.
-func (l *lane) missingBytes() int64 {
-	h, err := readHeader(l.file)
+func (ln *lane) missingBytes() int64 {
+	h, err := readHeader(ln.file)
 	if err != nil {
 		return 0
 	}
-	return max(0, int64(h.SizeBytes)-l.active.size)
+	return max(0, int64(h.SizeBytes)-ln.active.size)
 }
 
 // findLosses searches damaged logs for lost records once SetWithoutReplicas has been called. If it fails, the
@@ -400,12 +400,12 @@ func (s *Store) findLosses() error {
 		return s.saveLosses()
 	}
 	unclean := s.Unclean()
-	for _, g := range s.Logs() {
-		if !g.hasLostEnd() && !slices.Contains(unclean, g.Partition()) {
+	for _, l := range s.Logs() {
+		if !l.hasLostEnd() && !slices.Contains(unclean, l.Partition()) {
 			continue
 		}
-		if err := s.findLossesOf(g); err != nil {
-			return fmt.Errorf("%s: %w", g.Partition(), err)
+		if err := s.findLossesOf(l); err != nil {
+			return fmt.Errorf("%s: %w", l.Partition(), err)
 		}
 	}
 	if err := s.saveLosses(); err != nil || len(unclean) == 0 {
@@ -416,19 +416,19 @@ func (s *Store) findLosses() error {
 
 func (l *Log) hasLostEnd() bool { return l.get(&l.tailNext)+l.get(&l.tailUnknown) > 0 }
 
-func (s *Store) findLossesOf(g *Log) error {
-	g.mu.Lock()
-	end := loss{First: g.tailFirst, Last: g.tailNext - 1, Unknown: g.tailUnknown, Final: true}
-	g.tailNext = 0
-	g.tailUnknown = 0
-	g.mu.Unlock()
-	g.reportLoss(end)
-	for at := g.get(&g.released); ; {
-		first, last, ok, err := g.Hole(at)
+func (s *Store) findLossesOf(l *Log) error {
+	l.mu.Lock()
+	end := loss{First: l.tailFirst, Last: l.tailNext - 1, Unknown: l.tailUnknown, Final: true}
+	l.tailNext = 0
+	l.tailUnknown = 0
+	l.mu.Unlock()
+	l.reportLoss(end)
+	for at := l.get(&l.released); ; {
+		first, last, ok, err := l.Hole(at)
 		if err != nil || !ok {
 			return err
 		}
-		s.AddLoss(g.Partition(), first, last)
+		s.AddLoss(l.Partition(), first, last)
 		at = last + 1
 	}
 }

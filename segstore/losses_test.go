@@ -145,8 +145,8 @@ func TestLostEndProvenByState(t *testing.T) {
 			copied := &diskImage{t: t, dir: filepath.Join(t.TempDir(), "store")}
 			await.NoError(t, os.CopyFS(copied.dir, os.DirFS(dir)))
 			const lost = 5
-			l := s.lanes[1]
-			copied.fill(copied.path(s.pool.path(l.slot)), 0, int(l.pos)-lost*vfs.PageSize, int(l.pos))
+			ln := s.lanes[1]
+			copied.fill(copied.path(s.pool.path(ln.slot)), 0, int(ln.pos)-lost*vfs.PageSize, int(ln.pos))
 
 			for start := range 2 {
 				s = openStore(t, Config{Dir: copied.dir, SegmentBytes: MinSegmentBytes})

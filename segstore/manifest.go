@@ -148,18 +148,18 @@ func (s *Store) writeManifest(isLast bool) error {
 	s.manifestNumber++
 	s.bytesAtManifest = s.stats.bytesWritten.Load()
 	// After a failed commit it is unknown where the logs end on disk, just as after a crash.
-	clean := isLast && !slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.inDoubt.Load() })
+	clean := isLast && !slices.ContainsFunc(s.lanes, func(ln *lane) bool { return ln.inDoubt.Load() })
 	w := manifest{Version: Format, Writer: s.writer, Number: s.manifestNumber, Store: s.id, Starts: s.incarnation, Clean: clean}
 	w.Slots, w.NextSlot = s.pool.slotFiles()
 	s.mu.RLock()
 	w.Logs = slices.Clone(s.lostLogs)
 	s.mu.RUnlock()
-	for _, g := range s.Logs() {
-		id := g.Partition()
-		w.Logs = append(w.Logs, logEnd{Ref: g.ref, Stream: id.Stream, Partition: id.Partition, End: g.EndOffset()})
+	for _, l := range s.Logs() {
+		id := l.Partition()
+		w.Logs = append(w.Logs, logEnd{Ref: l.ref, Stream: id.Stream, Partition: id.Partition, End: l.EndOffset()})
 	}
-	for _, l := range s.lanes { // after the logs, so that these commits include all records counted above
-		w.Commits = append(w.Commits, l.syncedSeq.Load())
+	for _, ln := range s.lanes { // after the logs, so that these commits include all records counted above
+		w.Commits = append(w.Commits, ln.syncedSeq.Load())
 	}
 	b, err := w.encode()
 	if err != nil {

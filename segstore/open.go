@@ -75,8 +75,8 @@ func Open(cfg Config) (*Store, error) {
 	s.opened.Segments = s.segments.count()
 	s.opened.Damaged = int(s.stats.damaged.Load())
 	s.opened.Took = time.Since(began)
-	for _, l := range s.lanes {
-		go l.run()
+	for _, ln := range s.lanes {
+		go ln.run()
 	}
 	return s, nil
 }
@@ -319,10 +319,10 @@ func (s *Store) recycle(f slotInfo) {
 // as live. It returns a function that reports whether a segment has expired.
 func (s *Store) recoverLanes(byLane [][]slotInfo, bySlot map[uint32]slotInfo) (expired func(id uint64) bool, err error) {
 	last := make([]*replay, len(s.lanes))
-	for i, l := range s.lanes {
+	for i, ln := range s.lanes {
 		slices.SortFunc(byLane[i], func(a, b slotInfo) int { return cmp.Compare(a.id, b.id) })
-		if last[i], err = l.replayLast(byLane[i]); err != nil {
-			return nil, fmt.Errorf("lane %s: %w", l.name(), err)
+		if last[i], err = ln.replayLast(byLane[i]); err != nil {
+			return nil, fmt.Errorf("lane %s: %w", ln.name(), err)
 		}
 	}
 	for _, r := range last {
@@ -337,12 +337,12 @@ func (s *Store) recoverLanes(byLane [][]slotInfo, bySlot map[uint32]slotInfo) (e
 		return nil, err
 	}
 	expired = s.expiredSegments(last, bySlot)
-	for i, l := range s.lanes {
+	for i, ln := range s.lanes {
 		if last[i] == nil {
 			continue
 		}
-		if err := l.adopt(byLane[i], last[i], expired); err != nil {
-			return nil, fmt.Errorf("lane %s: %w", l.name(), err)
+		if err := ln.adopt(byLane[i], last[i], expired); err != nil {
+			return nil, fmt.Errorf("lane %s: %w", ln.name(), err)
 		}
 	}
 	return expired, nil
@@ -542,8 +542,8 @@ func (s *Store) readSlotHead(f *slotInfo, file vfs.File) error {
 // findLanes determines the lanes of segments that have lost their headers.
 func (s *Store) findLanes(files []slotInfo) error {
 	partitions := map[uint32]uint8{}
-	for ref, g := range s.refs {
-		partitions[ref] = g.lane.index
+	for ref, l := range s.refs {
+		partitions[ref] = l.lane.index
 	}
 	for _, f := range files {
 		for _, h := range f.logs {

@@ -157,20 +157,20 @@ func (s *Store) rename(stream, to string, partitions []int32) error {
 	if _, taken := s.Stream(to); !known || taken {
 		return ErrUnknownStream
 	}
-	for _, l := range s.lanes {
-		l.writeMu.Lock()
-		defer l.writeMu.Unlock()
+	for _, ln := range s.lanes {
+		ln.writeMu.Lock()
+		defer ln.writeMu.Unlock()
 	}
 	if s.closing.Load() {
 		return ErrClosed
 	}
 	r := streamRename{old: &streamRecord{Config: c}, next: &streamRecord{Config: c}}
 	for p := range c.Partitions {
-		g := s.Log(metadata.PartitionID{Stream: stream, Partition: p})
-		if to == "" && g.StartOffset() < g.EndOffset() {
+		l := s.Log(metadata.PartitionID{Stream: stream, Partition: p})
+		if to == "" && l.StartOffset() < l.EndOffset() {
 			return ErrNotEmpty
 		}
-		r.old.Refs = append(r.old.Refs, g.ref)
+		r.old.Refs = append(r.old.Refs, l.ref)
 	}
 	r.next.Refs = r.old.Refs
 	r.next.Config.Name = to
@@ -180,8 +180,8 @@ func (s *Store) rename(stream, to string, partitions []int32) error {
 		}
 	}
 	// Reserve space first, so that if a new segment has to be started, its snapshot has the old names.
-	l := s.lanes[r.old.lane()]
-	if err := l.reserve(s.state.renameSize(&r), forState); err != nil {
+	ln := s.lanes[r.old.lane()]
+	if err := ln.reserve(s.state.renameSize(&r), forState); err != nil {
 		return err
 	}
 	if to == "" {
@@ -191,7 +191,7 @@ func (s *Store) rename(stream, to string, partitions []int32) error {
 	var stateChange *change
 	var undo func()
 	s.swap([]*streamRecord{r.old}, r.results(), func() { stateChange, undo = s.state.rename(&r) })
-	if err := l.commitChanges(stateChange); err != nil {
+	if err := ln.commitChanges(stateChange); err != nil {
 		s.swap(r.results(), []*streamRecord{r.old}, undo)
 		return err
 	}
@@ -228,11 +228,11 @@ func (s *Store) swap(old, next []*streamRecord, updateState func()) {
 	var unnamed []*Log
 	for _, rec := range old {
 		for _, ref := range rec.Refs {
-			g := s.refs[ref]
-			g.mu.Lock()
-			defer g.mu.Unlock()
-			delete(s.logs, g.Partition())
-			unnamed = append(unnamed, g)
+			l := s.refs[ref]
+			l.mu.Lock()
+			defer l.mu.Unlock()
+			delete(s.logs, l.Partition())
+			unnamed = append(unnamed, l)
 		}
 		delete(s.streams, rec.Config.Name)
 	}
@@ -240,9 +240,9 @@ func (s *Store) swap(old, next []*streamRecord, updateState func()) {
 	for _, rec := range next {
 		s.bindStream(rec)
 	}
-	for _, g := range unnamed {
-		if s.logs[g.Partition()] != g { // includes the new logs of a failed split
-			g.removed.Store(true)
+	for _, l := range unnamed {
+		if s.logs[l.Partition()] != l { // includes the new logs of a failed split
+			l.removed.Store(true)
 		}
 	}
 }

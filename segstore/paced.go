@@ -67,14 +67,14 @@ func (p *pacer) readAt(f vfs.File, b []byte, off int64, paced bool) error {
 func (s *Store) IsCommitting() bool { return s.pacer.isCommitting() }
 
 func (p *pacer) isCommitting() bool {
-	return slices.ContainsFunc(p.lanes, func(l *lane) bool { return l.flushDone.Load() != nil })
+	return slices.ContainsFunc(p.lanes, func(ln *lane) bool { return ln.flushDone.Load() != nil })
 }
 
 // awaitCommits waits up to maxPacedWait for the commits in progress to reach the disk.
 func (p *pacer) awaitCommits() {
 	expired := time.After(maxPacedWait)
-	for _, l := range p.lanes {
-		flushed := l.flushDone.Load()
+	for _, ln := range p.lanes {
+		flushed := ln.flushDone.Load()
 		if flushed == nil {
 			continue
 		}

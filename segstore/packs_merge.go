@@ -96,7 +96,7 @@ func (r *repacker) overlaps(l *Log) []packView {
 }
 
 func (r *repacker) hasOverlaps() bool {
-	return slices.ContainsFunc(r.journal.Logs(), func(g *Log) bool { return r.overlaps(g) != nil })
+	return slices.ContainsFunc(r.journal.Logs(), func(l *Log) bool { return r.overlaps(l) != nil })
 }
 
 // mergeOverlaps rewrites one group of overlapping packs and reports whether it found one. This permanently
@@ -104,12 +104,12 @@ func (r *repacker) hasOverlaps() bool {
 func (r *repacker) mergeOverlaps(ctx context.Context) bool {
 	r.lock <- struct{}{}
 	defer r.release()
-	for _, g := range r.journal.Logs() {
-		group := r.overlaps(g)
+	for _, l := range r.journal.Logs() {
+		group := r.overlaps(l)
 		if group == nil {
 			continue
 		}
-		w := packWriter{repacker: r, ctx: ctx, log: g, mergesPatches: true}
+		w := packWriter{repacker: r, ctx: ctx, log: l, mergesPatches: true}
 		if w.retireCopies(group) {
 			return true
 		}
@@ -117,13 +117,13 @@ func (r *repacker) mergeOverlaps(ctx context.Context) bool {
 		all := offsets{math.MaxInt64, 0}
 		size := int64(0)
 		for _, p := range group {
-			ranges = append(ranges, g.agedRanges(p)...)
+			ranges = append(ranges, l.agedRanges(p)...)
 			size += p.Size()
 			all = offsets{min(all.first, p.offsets.first), max(all.next, p.offsets.next)}
 			p.retryAt.Store(int64(r.clock.Mono() + repackDelay))
 		}
 		slices.SortFunc(ranges, func(a, b agedRange) int { return cmp.Compare(a.first, b.first) })
-		if space, _ := r.pool.packSpace(); size > space || !r.isReadable(ctx, []segmentPart{{log: g, offsets: all}}, false) {
+		if space, _ := r.pool.packSpace(); size > space || !r.isReadable(ctx, []segmentPart{{log: l, offsets: all}}, false) {
 			return ctx.Err() == nil
 		}
 		err := w.write(all, w.logSource(ranges))

@@ -87,23 +87,23 @@ func (s *Store) addLogsOfPacks() error {
 
 // loadPacks attaches the packs to their logs after the journal has been replayed.
 func (s *Store) loadPacks() {
-	for _, g := range s.refs {
-		g.loadCuts()
+	for _, l := range s.refs {
+		l.loadCuts()
 	}
 	for _, f := range s.foundPacks {
-		g := s.refs[f.Partition]
+		l := s.refs[f.Partition]
 		switch {
-		case f.err != nil || g == nil:
-		case f.IsPatch && !g.mayKeepPatch(f.pack):
-			g.packs.retired = append(g.packs.retired, f.pack)
+		case f.err != nil || l == nil:
+		case f.IsPatch && !l.mayKeepPatch(f.pack):
+			l.packs.retired = append(l.packs.retired, f.pack)
 		default:
-			g.packs.add(f.pack)
-			g.truncations = max(g.truncations, f.Generation)
+			l.packs.add(f.pack)
+			l.truncations = max(l.truncations, f.Generation)
 			s.clock.ageBase = max(s.clock.ageBase, f.CreatedAge)
 		}
 	}
-	for _, g := range s.refs {
-		g.restoreEnd()
+	for _, l := range s.refs {
+		l.restoreEnd()
 	}
 }
 
@@ -172,19 +172,19 @@ const (
 func (s *Store) checkPacks() error {
 	damage := s.checkRecentPacks()
 	complete := true
-	for _, g := range s.logs {
-		g.findMissing(damage)
-		complete = complete && len(g.packs.missing) == 0
+	for _, l := range s.logs {
+		l.findMissing(damage)
+		complete = complete && len(l.packs.missing) == 0
 	}
 	var obsolete []foundPack
-	for _, g := range s.refs {
-		g.packs.retire(func(p *pack) bool { return g.removed.Load() || p.next <= max(p.First, g.start) })
-		for _, p := range g.packs.retired {
+	for _, l := range s.refs {
+		l.packs.retire(func(p *pack) bool { return l.removed.Load() || p.next <= max(p.First, l.start) })
+		for _, p := range l.packs.retired {
 			obsolete = append(obsolete, foundPack{pack: p})
 		}
-		g.countPackedOnce()
-		g.packs.retired = nil
-		g.packs.segmentsAtOpen = nil
+		l.countPackedOnce()
+		l.packs.retired = nil
+		l.packs.segmentsAtOpen = nil
 	}
 	for _, f := range s.foundPacks {
 		switch {
@@ -210,9 +210,9 @@ func (s *Store) checkPacks() error {
 			return err
 		}
 	}
-	for _, g := range s.refs {
-		g.forgetCuts()
-		g.storeReplayedCuts()
+	for _, l := range s.refs {
+		l.forgetCuts()
+		l.storeReplayedCuts()
 	}
 	return nil
 }

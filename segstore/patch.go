@@ -105,16 +105,16 @@ func (l *Log) Patched(from int64) (first, last int64, ok bool) {
 
 // patchUsage returns the number of patch files, and of the records and bytes in them.
 func (s *Store) patchUsage() (files int, records, bytes int64) {
-	for _, g := range s.Logs() {
-		g.mu.Lock()
-		for _, p := range g.packs.live {
+	for _, l := range s.Logs() {
+		l.mu.Lock()
+		for _, p := range l.packs.live {
 			if p.IsPatch {
 				files++
-				records = records + p.next - max(p.First, g.start)
+				records = records + p.next - max(p.First, l.start)
 				bytes += p.Size()
 			}
 		}
-		g.mu.Unlock()
+		l.mu.Unlock()
 	}
 	return files, records, bytes
 }
@@ -132,10 +132,10 @@ type memoryPatches struct {
 }
 
 // replace replaces the log's patch with a prefix of p. If p is nil, it just removes the old patch.
-func (m *memoryPatches) replace(g *Log, p *patch) {
+func (m *memoryPatches) replace(l *Log, p *patch) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.all = slices.DeleteFunc(m.all, func(old *patch) bool { return old.log == g })
+	m.all = slices.DeleteFunc(m.all, func(old *patch) bool { return old.log == l })
 	if p != nil {
 		p.batches = slices.Clone(p.batches[:sizeBelow(p.batches, p.next, maxMemoryPatchBytes)]) // don't retain the larger buffer
 		p.next = batch.EndOffset(p.batches)
@@ -144,11 +144,11 @@ func (m *memoryPatches) replace(g *Log, p *patch) {
 }
 
 // of returns the log's patch, or nil if it has no valid one.
-func (m *memoryPatches) of(g *Log) *patch {
+func (m *memoryPatches) of(l *Log) *patch {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, p := range m.all {
-		if p.log == g && p.generation == g.Truncations() && p.next > g.StartOffset() {
+		if p.log == l && p.generation == l.Truncations() && p.next > l.StartOffset() {
 			return p
 		}
 	}

@@ -68,24 +68,24 @@ type readFailure struct {
 
 // record records the result of a read at offset and returns the error to pass to the reader. A CorruptError
 // caused by a device error is turned into an UnreadableError.
-func (f *readFailures) record(g *Log, offset int64, err error) error {
+func (f *readFailures) record(l *Log, offset int64, err error) error {
 	c, isCorrupt := errors.AsType[*CorruptError](err)
 	if !isCorrupt || !isDeviceError(c) {
 		if !isDeviceError(err) { // otherwise the failure is local to this process and says nothing about the disk
-			f.forget(g, offsets{offset, offset + 1})
+			f.forget(l, offsets{offset, offset + 1})
 		}
 		return err
 	}
-	now := g.store.clock.Mono()
-	failure := readFailure{g, offsets{max(c.FirstOffset, min(offset, g.StartOffset())), c.LastOffset + 1}, now, c.Cause}
+	now := l.store.clock.Mono()
+	failure := readFailure{l, offsets{max(c.FirstOffset, min(offset, l.StartOffset())), c.LastOffset + 1}, now, c.Cause}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, known := range f.failed {
-		if known.log == g {
+		if known.log == l {
 			failure.since = min(failure.since, known.since)
 		}
 	}
-	fresh := !f.remove(g, failure.offsets)
+	fresh := !f.remove(l, failure.offsets)
 	if len(f.failed) == maxReadFailures {
 		f.failed = slices.Delete(f.failed, 0, 1)
 	}
@@ -93,20 +93,20 @@ func (f *readFailures) record(g *Log, offset int64, err error) error {
 	if fresh {
 		f.watchers.Wake()
 	}
-	return &UnreadableError{g.Partition(), failure.first, c.LastOffset, now - failure.since, c.Cause}
+	return &UnreadableError{l.Partition(), failure.first, c.LastOffset, now - failure.since, c.Cause}
 }
 
 // forget removes the failures of a log that overlap a range.
-func (f *readFailures) forget(g *Log, r offsets) {
+func (f *readFailures) forget(l *Log, r offsets) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.remove(g, r)
+	f.remove(l, r)
 }
 
 // remove is like forget, but reports whether there were any. f.mu must be held.
-func (f *readFailures) remove(g *Log, r offsets) bool {
+func (f *readFailures) remove(l *Log, r offsets) bool {
 	before := len(f.failed)
-	f.failed = slices.DeleteFunc(f.failed, func(x readFailure) bool { return x.log == g && x.first < r.next && r.first < x.next })
+	f.failed = slices.DeleteFunc(f.failed, func(x readFailure) bool { return x.log == l && x.first < r.next && r.first < x.next })
 	return len(f.failed) < before
 }
 

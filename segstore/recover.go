@@ -15,35 +15,35 @@ import (
 // replayLast replays the lane's newest segment that has a complete commit, or returns nil if there is none.
 // If that segment's snapshot is partial, the segments with the other parts are replayed first. Any newer
 // segments have no acknowledged commits, so their slots become spare.
-func (l *lane) replayLast(segs []slotInfo) (r *replay, err error) {
-	l.seq = 1
+func (ln *lane) replayLast(segs []slotInfo) (r *replay, err error) {
+	ln.seq = 1
 	from := 0
 	last := -1
 	for i := len(segs) - 1; i >= 0; i-- {
-		p, used, err := l.peek(segs[i])
+		p, used, err := ln.peek(segs[i])
 		if err != nil {
 			return nil, err
 		}
 		if last < 0 && !used && !segs[i].sealed {
-			l.store.recycle(segs[i])
+			ln.store.recycle(segs[i])
 			continue
 		}
 		last = max(last, i)
 		from = i
 		if p != nil {
-			l.parts = slices.Insert(l.parts, 0, *p)
+			ln.parts = slices.Insert(ln.parts, 0, *p)
 		}
-		if _, ok := completeFrom(l.parts); ok {
+		if _, ok := completeFrom(ln.parts); ok {
 			break
 		}
 	}
 	if last < 0 {
 		return nil, nil
 	}
-	l.firstNeeded.Store(segs[from].id)
+	ln.firstNeeded.Store(segs[from].id)
 	snapshot := &snapshot{}
 	for i := from; i <= last; i++ {
-		if r, err = l.replay(segs[:last+1], i); err != nil {
+		if r, err = ln.replay(segs[:last+1], i); err != nil {
 			return nil, err
 		}
 		if r.snapshot != nil {
@@ -55,9 +55,9 @@ func (l *lane) replayLast(segs []slotInfo) (r *replay, err error) {
 	for _, seg := range snapshot.Live {
 		r.live[seg.ID] = true
 	}
-	l.seq = max(r.lastSeq, r.slot.last) + 1
-	l.syncedSeq.Store(l.seq - 1)
-	l.store.clock.ageBase = max(l.store.clock.ageBase, r.age, r.slot.age)
+	ln.seq = max(r.lastSeq, r.slot.last) + 1
+	ln.syncedSeq.Store(ln.seq - 1)
+	ln.store.clock.ageBase = max(ln.store.clock.ageBase, r.age, r.slot.age)
 	return r, nil
 }
 
@@ -65,8 +65,8 @@ var errSeen = errors.New("seen")
 
 // peek reads the first complete commit of a segment and returns the key range of its snapshot. used reports
 // whether there is such a commit.
-func (l *lane) peek(f slotInfo) (p *snapshotPart, used bool, err error) {
-	_, _, err = l.store.scan(f.slot, 0, func(c segment.Commit) error {
+func (ln *lane) peek(f slotInfo) (p *snapshotPart, used bool, err error) {
+	_, _, err = ln.store.scan(f.slot, 0, func(c segment.Commit) error {
 		used = true
 		if len(c.Frames) == 0 || c.Frames[0].Type != segment.FrameSnapshot {
 			return errSeen
@@ -85,7 +85,7 @@ func (l *lane) peek(f slotInfo) (p *snapshotPart, used bool, err error) {
 // footer, this is the first sequence number of the next segment that has a commit. A segment with no commit
 // proves nothing: its first commit was torn by a power failure, and the lane may have continued in the
 // previous segment.
-func (l *lane) seqEnd(f slotInfo, later []slotInfo) (uint64, error) {
+func (ln *lane) seqEnd(f slotInfo, later []slotInfo) (uint64, error) {
 	if f.sealed {
 		return f.last + 1, nil
 	}
@@ -93,7 +93,7 @@ func (l *lane) seqEnd(f slotInfo, later []slotInfo) (uint64, error) {
 		if next.sealed {
 			return next.first, nil
 		}
-		if _, used, err := l.peek(next); used || err != nil {
+		if _, used, err := ln.peek(next); used || err != nil {
 			return next.first, err
 		}
 	}
@@ -102,26 +102,26 @@ func (l *lane) seqEnd(f slotInfo, later []slotInfo) (uint64, error) {
 
 // replay applies the frames of one segment. If the segment is sealed, the logs' end offsets are taken from
 // its footer, because the disk may have lost the last commits.
-func (l *lane) replay(segs []slotInfo, i int) (*replay, error) {
-	l.store.opened.Scanned++
+func (ln *lane) replay(segs []slotInfo, i int) (*replay, error) {
+	ln.store.opened.Scanned++
 	f := segs[i]
-	r := &replay{lane: l, at: i, slot: f, index: segment.Index{}}
-	seqEnd, err := l.seqEnd(f, segs[i+1:])
+	r := &replay{lane: ln, at: i, slot: f, index: segment.Index{}}
+	seqEnd, err := ln.seqEnd(f, segs[i+1:])
 	if err != nil {
 		return nil, err
 	}
-	l.header, r.end, err = l.store.scan(f.slot, seqEnd, r.commit, func(d *segment.Damage) { l.store.reportDamage(l, d) })
-	l.header.Lane = f.lane
+	ln.header, r.end, err = ln.store.scan(f.slot, seqEnd, r.commit, func(d *segment.Damage) { ln.store.reportDamage(ln, d) })
+	ln.header.Lane = f.lane
 	if f.sealed && provesDamage(err) {
 		err = nil // the loss is reported below
 	}
 	if f.sealed && r.lastSeq != f.last {
-		l.store.reportDamage(l, &segment.Damage{SegmentID: f.id, From: r.end, To: f.size,
+		ln.store.reportDamage(ln, &segment.Damage{SegmentID: f.id, From: r.end, To: f.size,
 			FirstSeq: max(r.lastSeq+1, f.first), LastSeq: f.last, Cause: errors.New("commits listed in its footer can't be read")})
 	}
 	for _, h := range f.logs {
-		if g := l.store.refs[h.ref]; g != nil && h.bytes > 0 {
-			g.end = h.next
+		if l := ln.store.refs[h.ref]; l != nil && h.bytes > 0 {
+			l.end = h.next
 		}
 	}
 	return r, err
@@ -162,124 +162,124 @@ func (s *Store) expiredSegments(last []*replay, bySlot map[uint32]slotInfo) func
 }
 
 // adopt adds the lane's live segments to the store and opens the last one for writing.
-func (l *lane) adopt(segs []slotInfo, last *replay, expired func(uint64) bool) error {
+func (ln *lane) adopt(segs []slotInfo, last *replay, expired func(uint64) bool) error {
 	older := segs[:last.at]
 	for i, f := range older {
 		if expired(f.id) {
-			l.store.recycle(f)
+			ln.store.recycle(f)
 			continue
 		}
-		if err := l.adoptOlder(f, segs[i+1:]); err != nil {
+		if err := ln.adoptOlder(f, segs[i+1:]); err != nil {
 			return err
 		}
 	}
 	// In every log, the last segment's batches must be applied after those of older segments.
-	seg := l.info(last.slot)
-	l.store.segments.add(seg)
+	seg := ln.info(last.slot)
+	ln.store.segments.add(seg)
 	if last.slot.sealed {
-		l.apply(seg.id, last.slot.logs)
+		ln.apply(seg.id, last.slot.logs)
 		return nil
 	}
-	l.apply(seg.id, summarize(last.index))
-	seg.lastSeq = l.seq - 1
+	ln.apply(seg.id, summarize(last.index))
+	seg.lastSeq = ln.seq - 1
 	seg.age = last.age
-	l.active = seg
-	l.activeIndex = last.index
-	_, l.batches = last.index.Counts()
-	l.pos = last.end
-	l.slot = seg.slot
-	l.minClass = forLocal // the segment may be part of the local reserve
+	ln.active = seg
+	ln.activeIndex = last.index
+	_, ln.batches = last.index.Counts()
+	ln.pos = last.end
+	ln.slot = seg.slot
+	ln.minClass = forLocal // the segment may be part of the local reserve
 	var err error
-	if l.file, err = l.store.fs.Open(l.store.pool.path(seg.slot)); err != nil {
+	if ln.file, err = ln.store.fs.Open(ln.store.pool.path(seg.slot)); err != nil {
 		return err
 	}
-	l.reportTornCommit()
+	ln.reportTornCommit()
 	// Commits accepted by the scan may exist only in the page cache, if the process was killed between a
 	// write and its sync. They must be on disk before anyone reads them.
-	return l.file.Sync()
+	return ln.file.Sync()
 }
 
 // reportTornCommit logs a warning if the active segment ends with an unreadable commit whose header is
 // intact. A power failure during the write leaves an unacknowledged commit in this state, but so does a disk
 // that damages it after the flush, and the two cases are indistinguishable.
-func (l *lane) reportTornCommit() {
+func (ln *lane) reportTornCommit() {
 	b := make([]byte, segment.CommitHeaderLen)
-	if _, err := l.file.ReadAt(b, l.pos); err != nil {
+	if _, err := ln.file.ReadAt(b, ln.pos); err != nil {
 		return // the scan read it a moment ago, or the segment is full
 	}
-	if h, err := segment.ParseCommitHeader(b, segment.NewIdentity(l.store.id, l.active.id)); err == nil && h.Seq == l.seq {
-		l.store.log.Warn("the journal ends with a commit that can't be read", incident.TornCommit.Attr(), "lane", l.name(), "bytes", h.Length)
+	if h, err := segment.ParseCommitHeader(b, segment.NewIdentity(ln.store.id, ln.active.id)); err == nil && h.Seq == ln.seq {
+		ln.store.log.Warn("the journal ends with a commit that can't be read", incident.TornCommit.Attr(), "lane", ln.name(), "bytes", h.Length)
 	}
 }
 
 // adoptOlder adds a sealed segment to the store. If its footer was lost in a power failure, the footer is
 // rebuilt by scanning up to the next segment's first commit.
-func (l *lane) adoptOlder(f slotInfo, later []slotInfo) error {
-	seg := l.info(f)
+func (ln *lane) adoptOlder(f slotInfo, later []slotInfo) error {
+	seg := ln.info(f)
 	if !f.sealed {
-		nextFirst, err := l.seqEnd(f, later)
+		nextFirst, err := ln.seqEnd(f, later)
 		if err != nil {
 			return err
 		}
-		x, err := l.rebuildFooter(f, seg, nextFirst)
+		x, err := ln.rebuildFooter(f, seg, nextFirst)
 		if err != nil {
 			return err
 		}
 		f.logs = summarize(x)
 	}
 	seg.sealed.Store(true)
-	l.store.segments.add(seg)
-	l.apply(f.id, f.logs)
+	ln.store.segments.add(seg)
+	ln.apply(f.id, f.logs)
 	return nil
 }
 
 // rebuildFooter scans a segment and writes its missing footer.
-func (l *lane) rebuildFooter(f slotInfo, seg *segmentInfo, nextFirst uint64) (segment.Index, error) {
-	l.store.opened.Scanned++
-	x, t, err := l.store.scanIndex(f.slot, f.lane, nextFirst, func(d *segment.Damage) { l.store.reportDamage(l, d) })
+func (ln *lane) rebuildFooter(f slotInfo, seg *segmentInfo, nextFirst uint64) (segment.Index, error) {
+	ln.store.opened.Scanned++
+	x, t, err := ln.store.scanIndex(f.slot, f.lane, nextFirst, func(d *segment.Damage) { ln.store.reportDamage(ln, d) })
 	if err != nil {
 		return nil, err
 	}
 	if t.LastSeq+1 < nextFirst {
-		l.store.reportDamage(l, &segment.Damage{SegmentID: f.id, From: int64(t.Used), To: f.size, FirstSeq: t.LastSeq + 1, LastSeq: nextFirst - 1,
+		ln.store.reportDamage(ln, &segment.Damage{SegmentID: f.id, From: int64(t.Used), To: f.size, FirstSeq: t.LastSeq + 1, LastSeq: nextFirst - 1,
 			Cause: errors.New("commits preceding the next segment can't be read")})
 	}
 	seg.lastSeq = t.LastSeq
 	seg.age = t.AgeMillis
-	file, err := l.store.fs.Open(l.store.pool.path(f.slot))
+	file, err := ln.store.fs.Open(ln.store.pool.path(f.slot))
 	if err != nil {
 		return nil, err
 	}
 	defer file.Close()
 	if _, err := writeFooter(file, segment.Footer{Trailer: t, Index: x}, f.size); err != nil {
-		l.store.log.Warn("footer not written; the segment will be scanned at each start", "lane", l.name(), "segment", f.id, "error", err)
+		ln.store.log.Warn("footer not written; the segment will be scanned at each start", "lane", ln.name(), "segment", f.id, "error", err)
 	}
 	return x, nil
 }
 
 // apply adds a segment to the logs that have records in it. Segments must be applied oldest first.
-func (l *lane) apply(id uint64, holds []logRange) {
+func (ln *lane) apply(id uint64, holds []logRange) {
 	for _, h := range holds {
-		g := l.store.refs[h.ref]
-		if g == nil {
-			l.store.log.Error("a segment holds batches of an unknown partition", incident.DiskDamage.Attr(), "segment", id, "partition", h.ref)
+		l := ln.store.refs[h.ref]
+		if l == nil {
+			ln.store.log.Error("a segment holds batches of an unknown partition", incident.DiskDamage.Attr(), "segment", id, "partition", h.ref)
 			continue
 		}
 		if h.truncatedTo >= 0 {
-			g.truncateExtents(id, h.truncatedTo)
-			for i := range g.packs.segmentsAtOpen {
-				g.packs.segmentsAtOpen[i].next = min(g.packs.segmentsAtOpen[i].next, h.truncatedTo)
+			l.truncateExtents(id, h.truncatedTo)
+			for i := range l.packs.segmentsAtOpen {
+				l.packs.segmentsAtOpen[i].next = min(l.packs.segmentsAtOpen[i].next, h.truncatedTo)
 			}
 		}
 		if h.bytes > 0 {
-			g.extend(id, h.base, h.times)
-			g.bytes += h.bytes
-			g.packs.segmentsAtOpen = append(g.packs.segmentsAtOpen, heldRange{offsets{h.base, h.next}, id, h.bytes})
+			l.extend(id, h.base, h.times)
+			l.bytes += h.bytes
+			l.packs.segmentsAtOpen = append(l.packs.segmentsAtOpen, heldRange{offsets{h.base, h.next}, id, h.bytes})
 		}
 	}
 }
 
-func (l *lane) info(f slotInfo) *segmentInfo {
+func (ln *lane) info(f slotInfo) *segmentInfo {
 	seg := &segmentInfo{id: f.id, slot: f.slot, lane: f.lane, firstSeq: f.first, lastSeq: f.last, age: f.age, size: f.size}
 	seg.sealed.Store(f.sealed)
 	return seg
@@ -348,40 +348,40 @@ func readHeader(f vfs.File) (segment.Header, error) {
 
 // setLogBounds sets the bounds of every log after all lanes have been read.
 func (s *Store) setLogBounds() {
-	for _, g := range s.refs {
-		if g.removed.Load() { // its records are gone
-			g.start = g.end
-			g.hw = g.end
+	for _, l := range s.refs {
+		if l.removed.Load() { // its records are gone
+			l.start = l.end
+			l.hw = l.end
 		}
 	}
 	damaged := s.damagedSegments()
-	for _, g := range s.logs {
-		stored := parseLogStart(s.state.Get(startKey(g.Partition())))
-		if stored.resets >= g.resets {
-			g.start = max(g.start, stored.offset)
-			g.knownEnd = max(g.knownEnd, stored.offset)
+	for _, l := range s.logs {
+		stored := parseLogStart(s.state.Get(startKey(l.Partition())))
+		if stored.resets >= l.resets {
+			l.start = max(l.start, stored.offset)
+			l.knownEnd = max(l.knownEnd, stored.offset)
 		}
-		g.dropped = stored.dropped
-		g.truncated = stored.truncated
-		g.droppedAt = stored.droppedAt
-		if first, lost := g.firstHeld(damaged); !lost && g.packs.reliedOn <= g.start {
-			g.start = max(g.start, first)
+		l.dropped = stored.dropped
+		l.truncated = stored.truncated
+		l.droppedAt = stored.droppedAt
+		if first, lost := l.firstHeld(damaged); !lost && l.packs.reliedOn <= l.start {
+			l.start = max(l.start, first)
 		}
-		g.start = min(g.start, g.end)
-		if g.start == stored.offset {
-			g.deletedAge = stored.deletedAge
+		l.start = min(l.start, l.end)
+		if l.start == stored.offset {
+			l.deletedAge = stored.deletedAge
 		}
-		g.hw = g.end
-		g.next = g.end
-		g.released = g.start
-		g.epochs.truncate(g.end)
-		g.epochs.advance(g.start)
-		g.lastEpoch = g.epochs.last()
-		g.epoch = g.lastEpoch + 1
+		l.hw = l.end
+		l.next = l.end
+		l.released = l.start
+		l.epochs.truncate(l.end)
+		l.epochs.advance(l.start)
+		l.lastEpoch = l.epochs.last()
+		l.epoch = l.lastEpoch + 1
 	}
-	for _, g := range s.refs {
-		for _, held := range g.packs.segmentsAtOpen {
-			if held.next <= g.start {
+	for _, l := range s.refs {
+		for _, held := range l.packs.segmentsAtOpen {
+			if held.next <= l.start {
 				s.segments.byID[held.segment].hasNewlyExpired = true
 			}
 		}
@@ -459,19 +459,19 @@ func (s *Store) loadIndex(seg *segmentInfo) (segment.Index, error) {
 
 // reportDamage logs that the disk lost acknowledged commits and records the location in State. Any partition
 // in the lane may have had records there.
-func (s *Store) reportDamage(l *lane, d *segment.Damage) {
+func (s *Store) reportDamage(ln *lane, d *segment.Damage) {
 	s.stats.damaged.Add(1)
-	attrs := []any{"lane", l.name(), "error", d}
+	attrs := []any{"lane", ln.name(), "error", d}
 	if !s.manifest.Clean { // a log may have lost its last records, which leaves no hole for Losses to report
 		attrs = append(attrs, incident.DiskDamage.Attr())
 	}
 	s.log.Error("the disk lost acknowledged commits", attrs...)
 	record := func() {
-		key := damageKey(l, d.SegmentID) + fmt.Sprintf("%010d", d.From)
+		key := damageKey(ln, d.SegmentID) + fmt.Sprintf("%010d", d.From)
 		if s.state.Get(key) != nil {
 			return // already reported by an earlier Open
 		}
-		l.setUnclean()
+		ln.setUnclean()
 		if text := d.Error(); len(s.state.Keys(damageKeys)) < maxDamage {
 			s.state.Put(key, []byte(text[:min(len(text), MaxStateValue)]))
 		}
@@ -484,8 +484,8 @@ func (s *Store) reportDamage(l *lane, d *segment.Damage) {
 }
 
 // damageKey returns the key prefix for all damage entries of a segment.
-func damageKey(l *lane, segment uint64) string {
-	return fmt.Sprintf("%s%s/%020d/", damageKeys, l.name(), segment)
+func damageKey(ln *lane, segment uint64) string {
+	return fmt.Sprintf("%s%s/%020d/", damageKeys, ln.name(), segment)
 }
 
 // maxDamage limits the number of stored damage locations. A disk with more than this needs to be replaced.

@@ -334,10 +334,10 @@ func (r *repacker) planSegment(ctx context.Context, seg *segmentInfo, isUrgent b
 	state.estimate(parts, isUrgent)
 	// planFor selects the parts that the rule does not allow dropping, and reports whether they fit in the
 	// given fraction of the segment.
-	planFor := func(may dropRule, fraction float64) bool {
+	planFor := func(rule dropRule, fraction float64) bool {
 		plan = segmentPlan{seg: seg}
 		for _, part := range parts {
-			if part.log.needs(part.next, may) {
+			if part.log.needs(part.next, rule) {
 				plan.parts = append(plan.parts, part)
 				plan.bytes += part.packedBytes
 			}
@@ -475,14 +475,14 @@ func (r *repacker) runPass(ctx context.Context, pass []segmentPlan, space int64,
 			sizes[part.log] += part.packedBytes
 		}
 	}
-	for _, g := range logs {
-		w := packWriter{repacker: r, ctx: ctx, log: g, isUrgent: isUrgent}
-		for rest := ranges[g]; len(rest) > 0 && err == nil; {
+	for _, l := range logs {
+		w := packWriter{repacker: r, ctx: ctx, log: l, isUrgent: isUrgent}
+		for rest := ranges[l]; len(rest) > 0 && err == nil; {
 			n := 1
 			for n < len(rest) && rest[n].first == rest[n-1].next {
 				n++
 			}
-			run := append(r.smallPacksBefore(g, rest[0].first, sizes[g], &space), rest[:n]...)
+			run := append(r.smallPacksBefore(l, rest[0].first, sizes[l], &space), rest[:n]...)
 			err = w.write(offsets{run[0].first, rest[n-1].next}, w.logSource(run))
 			rest = rest[n:]
 		}
@@ -490,7 +490,7 @@ func (r *repacker) runPass(ctx context.Context, pass []segmentPlan, space int64,
 			err = nil
 		}
 		if failure, ok := errors.AsType[*sourceError](err); ok {
-			r.skipUnreadable(pass, g, failure)
+			r.skipUnreadable(pass, l, failure)
 			unreadable = err
 			err = nil
 		}
@@ -505,16 +505,16 @@ func (r *repacker) runPass(ctx context.Context, pass []segmentPlan, space int64,
 }
 
 // skipUnreadable excludes the segment or pack that holds the unreadable records from upcoming passes.
-func (r *repacker) skipUnreadable(pass []segmentPlan, g *Log, e *sourceError) {
+func (r *repacker) skipUnreadable(pass []segmentPlan, l *Log, e *sourceError) {
 	r.progress.Add(1)
 	for _, plan := range pass {
-		hasOffset := func(p segmentPart) bool { return p.log == g && p.first <= e.offset && e.offset < p.next }
+		hasOffset := func(p segmentPart) bool { return p.log == l && p.first <= e.offset && e.offset < p.next }
 		if slices.ContainsFunc(plan.parts, hasOffset) {
 			plan.seg.repack.backOffUnreadable(r.clock.Mono())
 			return
 		}
 	}
-	for _, p := range g.packsIn(offsets{e.offset, e.offset + 1}) { // the pack was going to be merged
+	for _, p := range l.packsIn(offsets{e.offset, e.offset + 1}) { // the pack was going to be merged
 		p.damaged.Store(true)
 	}
 }

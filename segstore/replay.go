@@ -51,24 +51,24 @@ func (r *replay) frame(f segment.Frame) error {
 	case segment.FrameState, segment.FrameDrop:
 		return s.state.loadFrame(f)
 	case segment.FrameBatch, segment.FrameTruncate, segment.FrameReset:
-		g := s.logOf(f.Partition, r.lane.index)
+		l := s.logOf(f.Partition, r.lane.index)
 		end, err := indexFrame(r.index, f, r.age)
 		if err != nil {
 			return err
 		}
-		g.end = end
+		l.end = end
 		switch f.Type {
 		case segment.FrameTruncate:
-			g.epochs.truncate(end)
-			g.replayCut(f.Payload[8:], end)
+			l.epochs.truncate(end)
+			l.replayCut(f.Payload[8:], end)
 		case segment.FrameReset:
-			g.start = end
-			g.resets = binary.BigEndian.Uint64(f.Payload[8:])
-			g.epochs = nil
-			g.replayCut(f.Payload[16:], 0)
+			l.start = end
+			l.resets = binary.BigEndian.Uint64(f.Payload[8:])
+			l.epochs = nil
+			l.replayCut(f.Payload[16:], 0)
 		default:
 			h, _ := batch.ParseHeader(f.Payload)
-			g.epochs.observe(h.LeaderEpoch, h.BaseOffset)
+			l.epochs.observe(h.LeaderEpoch, h.BaseOffset)
 		}
 	default:
 		return fmt.Errorf("%s is unknown to this version: it was written by a newer version", f.Type)
@@ -114,16 +114,16 @@ func indexFrame(x segment.Index, f segment.Frame, age int64) (end int64, err err
 func (r *replay) restore(snap *snapshot) error {
 	r.lane.store.state.loadPart(snap)
 	for _, p := range snap.Partitions {
-		g := r.lane.store.logOf(p.Ref, r.lane.index)
-		if g.lane != r.lane {
-			return fmt.Errorf("partition %d is in both lane %s and lane %s", p.Ref, g.lane.name(), r.lane.name())
+		l := r.lane.store.logOf(p.Ref, r.lane.index)
+		if l.lane != r.lane {
+			return fmt.Errorf("partition %d is in both lane %s and lane %s", p.Ref, l.lane.name(), r.lane.name())
 		}
-		g.name.Store(&metadata.PartitionID{Stream: p.Stream, Partition: p.Partition}) // in case the disk has lost its stream record
-		g.start = p.Start
-		g.end = p.End
-		g.resets = p.Resets
+		l.name.Store(&metadata.PartitionID{Stream: p.Stream, Partition: p.Partition}) // in case the disk has lost its stream record
+		l.start = p.Start
+		l.end = p.End
+		l.resets = p.Resets
 		var err error
-		if g.epochs, err = decodeEpochs(p.Epochs); err != nil {
+		if l.epochs, err = decodeEpochs(p.Epochs); err != nil {
 			return err
 		}
 	}
@@ -142,14 +142,14 @@ func (s *Store) bindNames() error {
 		return err
 	}
 	for _, x := range s.manifest.Logs {
-		if g := s.refs[x.Ref]; g != nil && g.Partition().Stream == "" {
+		if l := s.refs[x.Ref]; l != nil && l.Partition().Stream == "" {
 			id := x.id()
-			g.name.Store(&id)
+			l.name.Store(&id)
 		}
 	}
 	for _, ref := range slices.Sorted(maps.Keys(s.refs)) {
-		if g := s.refs[ref]; s.logs[g.Partition()] != g && !g.removed.Load() {
-			if err := s.restoreStream(g); err != nil {
+		if l := s.refs[ref]; s.logs[l.Partition()] != l && !l.removed.Load() {
+			if err := s.restoreStream(l); err != nil {
 				return err
 			}
 		}
@@ -159,34 +159,34 @@ func (s *Store) bindNames() error {
 
 // restoreStream creates a stream with the default configuration for a log whose stream record the disk has
 // lost.
-func (s *Store) restoreStream(g *Log) error {
-	id := g.Partition()
+func (s *Store) restoreStream(l *Log) error {
+	id := l.Partition()
 	if id.Stream == "" {
-		s.log.Error("the disk lost the name of a partition: its records are kept and can be viewed with `cistern dump`", incident.DiskDamage.Attr(), "partition", g.ref, "lane", g.lane.name())
+		s.log.Error("the disk lost the name of a partition: its records are kept and can be viewed with `cistern dump`", incident.DiskDamage.Attr(), "partition", l.ref, "lane", l.lane.name())
 		return nil
 	}
 	if s.logs[id] != nil { // another log now has this name
-		id.Stream = metadata.OrphanName(g.ref, metadata.Origin(id.Stream))
+		id.Stream = metadata.OrphanName(l.ref, metadata.Origin(id.Stream))
 		id.Partition = 0
 	}
 	s.log.Warn("the disk lost the configuration of a stream: the partition continues with the defaults", incident.StateLost.Attr(), "partition", id)
 	c, known := s.streams[id.Stream]
 	if !known {
 		c = metadata.DefaultStreamConfig(id.Stream)
-		c.Lane = g.lane.name()
+		c.Lane = l.lane.name()
 		c.Partitions = 0
 	}
 	c.Partitions = max(c.Partitions, id.Partition+1)
 	if err := c.Validate(); err != nil {
 		return err
 	}
-	g.name.Store(&id)
-	s.logs[id] = g
+	l.name.Store(&id)
+	s.logs[id] = l
 	rec := &streamRecord{Config: c}
 	for p := range c.Partitions {
 		other := s.logs[metadata.PartitionID{Stream: c.Name, Partition: p}]
 		if other == nil {
-			other = s.logOf(s.nextRef, g.lane.index)
+			other = s.logOf(s.nextRef, l.lane.index)
 		}
 		rec.Refs = append(rec.Refs, other.ref)
 	}

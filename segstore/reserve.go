@@ -92,24 +92,24 @@ func (s *Store) extendLimit() bool {
 // their size. Pinned logs count as tables; see Log.Pin.
 func (s *Store) tableBytes() (records, files int64) {
 	segments := map[uint64]bool{}
-	for _, g := range s.Logs() {
-		if !g.isLiveState() {
+	for _, l := range s.Logs() {
+		if !l.isLiveState() {
 			continue
 		}
-		released := g.Released()
-		for _, p := range g.packsIn(allOffsets) {
+		released := l.Released()
+		for _, p := range l.packsIn(allOffsets) {
 			if records += p.diskBytes(); p.offsets.next > released {
 				files += p.diskBytes()
 			}
 		}
-		g.mu.Lock()
-		records += g.bytes
-		for i, x := range g.extents {
-			if i+1 == len(g.extents) || g.extents[i+1].base > released {
+		l.mu.Lock()
+		records += l.bytes
+		for i, x := range l.extents {
+			if i+1 == len(l.extents) || l.extents[i+1].base > released {
 				segments[x.segment] = true
 			}
 		}
-		g.mu.Unlock()
+		l.mu.Unlock()
 	}
 	for id := range segments {
 		if seg := s.segments.get(id); seg != nil && seg.sealed.Load() {
@@ -121,9 +121,9 @@ func (s *Store) tableBytes() (records, files int64) {
 
 // pinnedBytes returns the size of the sealed segments and packs that hold a backlog that may not be dropped.
 func (s *Store) pinnedBytes() (bytes int64) {
-	for _, g := range s.Logs() {
-		for _, p := range g.packsIn(allOffsets) {
-			if !g.local.Load() && g.needs(p.offsets.next, mayDrop) {
+	for _, l := range s.Logs() {
+		for _, p := range l.packsIn(allOffsets) {
+			if !l.local.Load() && l.needs(p.offsets.next, mayDrop) {
 				bytes += p.diskBytes()
 			}
 		}
@@ -152,50 +152,50 @@ func (s *Store) hasLocalStream() bool {
 	return false
 }
 
-// isFullFor reports whether the lane's last search for space in class d failed.
-func (l *lane) isFullFor(d spaceClass) bool { return d != forState && l.full[d].Load() }
+// isFullFor reports whether the lane's last search for space in a class failed.
+func (ln *lane) isFullFor(class spaceClass) bool { return class != forState && ln.full[class].Load() }
 
 // setFull records the result of a search for space. Space for one class implies space for the higher
 // classes, and a lack of space applies to the lower classes too.
-func (l *lane) setFull(d spaceClass, err error) {
-	if d == forState {
+func (ln *lane) setFull(class spaceClass, err error) {
+	if class == forState {
 		return
 	}
 	full := errors.Is(err, ErrFull)
-	l.full[d].Store(full)
+	ln.full[class].Store(full)
 	if full {
-		l.full[forBacklog].Store(true)
+		ln.full[forBacklog].Store(true)
 	} else {
-		l.full[forLocal].Store(false)
+		ln.full[forLocal].Store(false)
 	}
 }
 
 // findRecordSpace frees enough space for records to use the given number of slots, or returns ErrFull.
-func (s *Store) findRecordSpace(l *lane, slots int, d spaceClass) error {
+func (s *Store) findRecordSpace(ln *lane, slots int, class spaceClass) error {
 	keep := 0
-	if d == forBacklog {
+	if class == forBacklog {
 		keep = s.localSlots() + s.pool.extraSlots()
 	}
 	now := s.clock.Mono()
 	if s.pool.freeSlots() < s.reservedSlots()+slots+keep {
-		if l.isFullFor(d) && now-time.Duration(s.reclaimLast.Load()) < fullRetry {
+		if ln.isFullFor(class) && now-time.Duration(s.reclaimLast.Load()) < fullRetry {
 			return ErrFull
 		}
 		s.reclaimLast.Store(int64(now))
 	}
-	if keep > 0 && !s.repackUntilFreeable(l, slots+keep) {
+	if keep > 0 && !s.repackUntilFreeable(ln, slots+keep) {
 		return ErrFull
 	}
-	return s.findSpace(l, s.reservedSlots()+slots, d)
+	return s.findSpace(ln, s.reservedSlots()+slots, class)
 }
 
 // repackUntilFreeable reports whether the given number of slots could be freed, repacking first if necessary.
 // It only frees data that has a copy in packs, since subscribers may still need the records in the local
 // reserve.
-func (s *Store) repackUntilFreeable(l *lane, slots int) bool {
+func (s *Store) repackUntilFreeable(ln *lane, slots int) bool {
 	for !s.canFree(slots) {
 		// Repacking uses the space of the reserved slots, which its last pass may have consumed.
-		hasProgress := s.findSpace(l, s.reservedSlots(), forBacklog) == nil && s.repacker.repackForSpace()
+		hasProgress := s.findSpace(ln, s.reservedSlots(), forBacklog) == nil && s.repacker.repackForSpace()
 		for s.freeOldest(0, keepAll) || s.freeReplacedPacks(math.MaxInt64) {
 			hasProgress = true
 		}

@@ -25,23 +25,23 @@ const fullRetry = 200 * time.Millisecond
 // segments that would make them usable. Another lane has to write the list; see lane.stageOrAwaitSlot.
 var errSlotsPending = errors.New("the freed slots are waiting for the list of live segments to be written")
 
-// takeSlot returns a slot for l's next segment. If none is free, it frees the oldest droppable segments,
+// takeSlot returns a slot for ln's next segment. If none is free, it frees the oldest droppable segments,
 // starting with the lowest-priority lane, and returns ErrFull or errSlotsPending if that does not help. State
 // entries may use the last slots, and may create a new one beyond the limit.
-func (s *Store) takeSlot(l *lane, d spaceClass) (uint32, error) {
-	if d == forState {
+func (s *Store) takeSlot(ln *lane, class spaceClass) (uint32, error) {
+	if class == forState {
 		for s.pool.freeSlots() <= 0 && s.freeOldest(0, releasedBelow) {
 		}
-		if err := l.listLive(); err != nil {
+		if err := ln.listLive(); err != nil {
 			return 0, err
 		}
 		return s.pool.take(0)
 	}
 	for {
-		if err := s.findRecordSpace(l, 1, d); err != nil {
+		if err := s.findRecordSpace(ln, 1, class); err != nil {
 			return 0, err
 		}
-		if err := l.listLive(); err != nil {
+		if err := ln.listLive(); err != nil {
 			return 0, err
 		}
 		slot, err := s.pool.take(s.reservedSlots())
@@ -68,8 +68,8 @@ func (s *Store) reservedSlots() int {
 }
 
 func (s *Store) usedLanes() (n int) {
-	for _, l := range s.lanes {
-		if l.firstNeeded.Load() > 0 {
+	for _, ln := range s.lanes {
+		if ln.firstNeeded.Load() > 0 {
 			n++
 		}
 	}
@@ -83,22 +83,22 @@ const reserveDivisor = 4
 // then repacks the backlog, and only then drops undrained records from streams that allow it. A backlog
 // cannot displace the records of a higher-priority lane. Local records can, since those records may be what
 // fills their reserve.
-func (s *Store) findSpace(l *lane, slots int, d spaceClass) error {
-	lastLane := l.index
-	if d == forLocal && s.localSlots() > 0 {
+func (s *Store) findSpace(ln *lane, slots int, class spaceClass) error {
+	lastLane := ln.index
+	if class == forLocal && s.localSlots() > 0 {
 		lastLane = 0
 	}
 	for s.pool.freeSlots() < slots {
 		switch {
 		case s.freeOldest(0, releasedBelow):
 		case s.freeReplacedPacks(math.MaxInt64):
-		case d == forLocal && s.repacker.repackReserve():
+		case class == forLocal && s.repacker.repackReserve():
 		case s.repacker.repackForSpace():
 		case s.pool.freeSlots() >= slots: // another lane or Run freed space in the meantime
 		case s.closing.Load():
 			return ErrFull
 		case s.freeOldest(lastLane, mayDrop):
-		case d == forLocal && s.extendLimit():
+		case class == forLocal && s.extendLimit():
 		default:
 			return ErrFull
 		}
@@ -107,15 +107,15 @@ func (s *Store) findSpace(l *lane, slots int, d spaceClass) error {
 }
 
 // dropRule reports whether a log's records below next may be deleted.
-type dropRule func(g *Log, c metadata.StreamConfig, next int64) bool
+type dropRule func(l *Log, c metadata.StreamConfig, next int64) bool
 
 // freeOldest frees the oldest droppable segment or pack. It tries the lanes from the lowest priority up to
 // lastLane.
-func (s *Store) freeOldest(lastLane uint8, may dropRule) bool {
+func (s *Store) freeOldest(lastLane uint8, rule dropRule) bool {
 	s.reclaimMu.Lock()
 	defer s.reclaimMu.Unlock()
 	for i := len(s.lanes) - 1; i >= int(lastLane); i-- {
-		if s.freeFirst(s.lanes[i], may) {
+		if s.freeFirst(s.lanes[i], rule) {
 			return true
 		}
 	}
@@ -123,34 +123,34 @@ func (s *Store) freeOldest(lastLane uint8, may dropRule) bool {
 }
 
 // releasedBelow is a dropRule that allows dropping only records that have been released.
-func releasedBelow(g *Log, _ metadata.StreamConfig, next int64) bool { return g.Released() >= next }
+func releasedBelow(l *Log, _ metadata.StreamConfig, next int64) bool { return l.Released() >= next }
 
 // mayDrop is like releasedBelow, but also allows dropping records if the stream's policy is to drop them when
 // the disk is full.
-func mayDrop(g *Log, c metadata.StreamConfig, next int64) bool {
-	return c.WhenFull == metadata.DropOldest || releasedBelow(g, c, next)
+func mayDrop(l *Log, c metadata.StreamConfig, next int64) bool {
+	return c.WhenFull == metadata.DropOldest || releasedBelow(l, c, next)
 }
 
 // freeFirst frees the lane's oldest segment or pack whose records may all be dropped according to the rule.
-func (s *Store) freeFirst(l *lane, may dropRule) bool {
+func (s *Store) freeFirst(ln *lane, rule dropRule) bool {
 	var oldest packView
 	var owner *Log
-	for _, g := range s.logsOf(l) {
-		p, ok := g.firstPack()
+	for _, l := range s.logsOf(ln) {
+		p, ok := l.firstPack()
 		if !ok {
 			continue
 		}
 		older := owner == nil || p.NewestAge < oldest.NewestAge
-		if older && !g.needs(p.offsets.next, may) {
+		if older && !l.needs(p.offsets.next, rule) {
 			oldest = p
-			owner = g
+			owner = l
 		}
 	}
-	for seg := s.segments.from(l.index, 0); seg != nil && seg.sealed.Load(); seg = s.segments.from(l.index, seg.id+1) {
+	for seg := s.segments.from(ln.index, 0); seg != nil && seg.sealed.Load(); seg = s.segments.from(ln.index, seg.id+1) {
 		if owner != nil && seg.age > oldest.NewestAge {
 			break
 		}
-		if s.free(seg, may) {
+		if s.free(seg, rule) {
 			return true
 		}
 	}
@@ -181,10 +181,10 @@ func (s *Store) retain() {
 		mono += settleTime
 	}
 	s.freeReplacedPacks(mono)
-	for _, l := range s.lanes {
-		blocks := s.expiringBlocks(l, now)
+	for _, ln := range s.lanes {
+		blocks := s.expiringBlocks(ln, now)
 		isOldest := true
-		for seg := s.segments.from(l.index, 0); seg != nil && seg.sealed.Load(); seg = s.segments.from(l.index, seg.id+1) {
+		for seg := s.segments.from(ln.index, 0); seg != nil && seg.sealed.Load(); seg = s.segments.from(ln.index, seg.id+1) {
 			if seg.hasNewlyExpired {
 				s.reviewExpired(seg)
 			}
@@ -197,8 +197,8 @@ func (s *Store) retain() {
 			isOldest = isOldest && freed
 		}
 		blocks.expireUpTo(now)
-		for g, dropped := range blocks.dropped {
-			s.logDropped(g, dropped)
+		for l, dropped := range blocks.dropped {
+			s.logDropped(l, dropped)
 		}
 	}
 }
@@ -217,18 +217,18 @@ func (s *Store) reviewExpired(seg *segmentInfo) {
 	var expired, copied, expiring, lasting int64 // bytes
 	expiresSoon := tooOld(s.clock.age() + repackDelay.Milliseconds() - seg.age)
 	for ref, e := range x {
-		g := s.logByRef(ref)
-		if g == nil {
+		l := s.logByRef(ref)
+		if l == nil {
 			return
 		}
-		switch next := g.liveEnd(seg.id, e.Base, e.Next); {
-		case next <= max(e.Base, g.StartOffset()):
+		switch next := l.liveEnd(seg.id, e.Base, e.Next); {
+		case next <= max(e.Base, l.StartOffset()):
 			expired += e.Bytes
-		case g.isPacked(offsets{e.Base, next}):
+		case l.isPacked(offsets{e.Base, next}):
 			copied += e.Bytes
-		case g.needs(next, expiresSoon):
+		case l.needs(next, expiresSoon):
 			lasting += e.Bytes
-		case !g.isLiveState(): // superseded table values keep no segment
+		case !l.isLiveState(): // superseded table values keep no segment
 			expiring += e.Bytes
 		}
 	}
@@ -254,25 +254,25 @@ type logBlocks struct {
 	blocks []agedRange
 }
 
-func (s *Store) expiringBlocks(l *lane, now int64) *blockExpiry {
+func (s *Store) expiringBlocks(ln *lane, now int64) *blockExpiry {
 	e := &blockExpiry{store: s, now: now, dropped: map[*Log]int64{}}
-	for _, g := range s.logsOf(l) {
-		e.add(g)
+	for _, l := range s.logsOf(ln) {
+		e.add(l)
 	}
 	return e
 }
 
-func (e *blockExpiry) isExpired(g *Log, r agedRange) bool {
-	return !g.needs(r.next, e.store.expired(e.now-r.age))
+func (e *blockExpiry) isExpired(l *Log, r agedRange) bool {
+	return !l.needs(r.next, e.store.expired(e.now-r.age))
 }
 
 // add adds a log if its first block may have expired. The pack's index is read only in that case.
-func (e *blockExpiry) add(g *Log) {
+func (e *blockExpiry) add(l *Log) {
 	const maxBlocks = 32 // bounds memory use when there are thousands of logs
-	p, ok := g.firstPack()
-	if ok && e.isExpired(g, agedRange{offsets{next: p.offsets.first + 1}, p.OldestAge}) {
-		blocks := g.agedRanges(p)
-		e.logs = append(e.logs, logBlocks{g, slices.Clone(blocks[:min(len(blocks), maxBlocks)])})
+	p, ok := l.firstPack()
+	if ok && e.isExpired(l, agedRange{offsets{next: p.offsets.first + 1}, p.OldestAge}) {
+		blocks := l.agedRanges(p)
+		e.logs = append(e.logs, logBlocks{l, slices.Clone(blocks[:min(len(blocks), maxBlocks)])})
 	}
 }
 
@@ -285,20 +285,20 @@ func (e *blockExpiry) expireUpTo(age int64) {
 				i = k
 			}
 		}
-		g := e.logs[i].log
+		l := e.logs[i].log
 		block := e.logs[i].blocks[0]
 		if block.age > age {
 			return
 		}
-		if !e.isExpired(g, block) { // the log's later blocks must stay too
+		if !e.isExpired(l, block) { // the log's later blocks must stay too
 			e.logs = slices.Delete(e.logs, i, i+1)
 			continue
 		}
-		e.dropped[g] += g.dropBelow(block.next, block.age)
+		e.dropped[l] += l.dropBelow(block.next, block.age)
 		e.logs[i].blocks = e.logs[i].blocks[1:]
 		if len(e.logs[i].blocks) == 0 {
 			e.logs = slices.Delete(e.logs, i, i+1)
-			e.add(g) // load its next blocks
+			e.add(l) // load its next blocks
 		}
 	}
 }
@@ -306,37 +306,37 @@ func (e *blockExpiry) expireUpTo(age int64) {
 // reopenLanes looks for space on behalf of full lanes. Producers do not submit to a full lane, so no commit
 // would trigger the search.
 func (s *Store) reopenLanes() {
-	for _, l := range s.lanes {
-		for _, d := range []spaceClass{forLocal, forBacklog} {
-			if l.isFullFor(d) {
+	for _, ln := range s.lanes {
+		for _, class := range []spaceClass{forLocal, forBacklog} {
+			if ln.isFullFor(class) {
 				s.reclaimLast.Store(int64(s.clock.Mono() - fullRetry))
-				l.setFull(d, s.findRecordSpace(l, 1, d))
+				ln.setFull(class, s.findRecordSpace(ln, 1, class))
 			}
 		}
 	}
 	s.listLiveInAnyLane()
 	if s.pool.needsLiveList() && s.pool.canTradeSlot() { // no lane has space for the list, and none will start a new segment unprompted
-		l := s.stateLane()
-		l.writeMu.Lock()
-		defer l.writeMu.Unlock()
-		fresh := l.file != nil && l.pos == 0
-		if l.failure == nil && (fresh || l.roll(forState) == nil) {
-			_ = l.commitChanges(&change{}) // an error marks the lane as failed
+		ln := s.stateLane()
+		ln.writeMu.Lock()
+		defer ln.writeMu.Unlock()
+		fresh := ln.file != nil && ln.pos == 0
+		if ln.failure == nil && (fresh || ln.roll(forState) == nil) {
+			_ = ln.commitChanges(&change{}) // an error marks the lane as failed
 		}
 	}
 }
 
 // expired returns the retention rule for records that were committed age ms ago.
 func (s *Store) expired(age int64) dropRule {
-	return func(g *Log, c metadata.StreamConfig, next int64) bool {
-		return mayExpire(g, c, next) && (exceedsRetentionTime(c, age) || s.exceedsRetentionBytes(c))
+	return func(l *Log, c metadata.StreamConfig, next int64) bool {
+		return mayExpire(l, c, next) && (exceedsRetentionTime(c, age) || s.exceedsRetentionBytes(c))
 	}
 }
 
 // tooOld is like expired, but considers only the retention time.
 func tooOld(age int64) dropRule {
-	return func(g *Log, c metadata.StreamConfig, next int64) bool {
-		return mayExpire(g, c, next) && exceedsRetentionTime(c, age)
+	return func(l *Log, c metadata.StreamConfig, next int64) bool {
+		return mayExpire(l, c, next) && exceedsRetentionTime(c, age)
 	}
 }
 
@@ -358,14 +358,14 @@ func (s *Store) exceedsRetentionBytes(c metadata.StreamConfig) bool {
 	return c.RetentionBytes > 0 && s.streamBytes(c) > c.RetentionBytes
 }
 
-func mayExpire(g *Log, c metadata.StreamConfig, next int64) bool {
-	return c.DropUndrained || releasedBelow(g, c, next)
+func mayExpire(l *Log, c metadata.StreamConfig, next int64) bool {
+	return c.DropUndrained || releasedBelow(l, c, next)
 }
 
 func (s *Store) streamBytes(c metadata.StreamConfig) (sum int64) {
 	for p := range c.Partitions {
-		if g := s.Log(metadata.PartitionID{Stream: c.Name, Partition: p}); g != nil {
-			sum += g.storedBytes()
+		if l := s.Log(metadata.PartitionID{Stream: c.Name, Partition: p}); l != nil {
+			sum += l.storedBytes()
 		}
 	}
 	return sum
@@ -374,7 +374,7 @@ func (s *Store) streamBytes(c metadata.StreamConfig) (sum int64) {
 // free frees a sealed segment if, for every log with records in it, those records are either in packs or
 // droppable according to the rule. Records above the high watermark are never dropped. Dropping undrained
 // records is counted and logged.
-func (s *Store) free(seg *segmentInfo, may dropRule) bool {
+func (s *Store) free(seg *segmentInfo, rule dropRule) bool {
 	if seg.id >= s.lanes[seg.lane].firstNeeded.Load() {
 		return false // its snapshot has state entries that no later snapshot has
 	}
@@ -383,7 +383,7 @@ func (s *Store) free(seg *segmentInfo, may dropRule) bool {
 		s.log.Error("segment can't be freed: its footer can't be read", incident.TaskFailed.Attr(), "segment", seg.id, "error", err)
 		return false
 	}
-	disps, ok := s.dispositions(seg, x, may)
+	disps, ok := s.dispositions(seg, x, rule)
 	if !ok || s.hidesRecords(seg, x, disps) {
 		return false
 	}
@@ -393,19 +393,19 @@ func (s *Store) free(seg *segmentInfo, may dropRule) bool {
 	nextID := s.segments.from(seg.lane, seg.id+1).id // the segment with the last snapshot is never freed
 	repacked := false
 	for ref, e := range x {
-		g := s.logByRef(ref)
+		l := s.logByRef(ref)
 		disp := disps[ref]
 		if !slices.Contains(seg.packedLogs, ref) {
-			g.mu.Lock()
-			g.bytes -= e.Bytes
-			g.mu.Unlock()
+			l.mu.Lock()
+			l.bytes -= e.Bytes
+			l.mu.Unlock()
 		}
-		switch next := g.liveEnd(seg.id, e.Base, disp.next); { // the log may have been truncated during the sync
+		switch next := l.liveEnd(seg.id, e.Base, disp.next); { // the log may have been truncated during the sync
 		case disp.packed:
-			g.leaveSegment(seg.id, nextID, next)
+			l.leaveSegment(seg.id, nextID, next)
 			repacked = true
 		case next > e.Base: // otherwise all were truncated, and the log's start offset is unchanged
-			s.logDropped(g, g.dropBelow(next, seg.age))
+			s.logDropped(l, l.dropBelow(next, seg.age))
 		}
 	}
 	if repacked {
@@ -449,17 +449,17 @@ type disposition struct {
 
 // dispositions returns the disposition of each log's records in a segment. ok is false if any of them are still
 // needed.
-func (s *Store) dispositions(seg *segmentInfo, x segment.Index, may dropRule) (disps map[uint32]disposition, ok bool) {
+func (s *Store) dispositions(seg *segmentInfo, x segment.Index, rule dropRule) (disps map[uint32]disposition, ok bool) {
 	disps = map[uint32]disposition{}
 	for ref, e := range x {
-		g := s.logByRef(ref)
-		if g == nil || (g.Partition().Stream == "" && !g.removed.Load()) {
+		l := s.logByRef(ref)
+		if l == nil || (l.Partition().Stream == "" && !l.removed.Load()) {
 			return nil, false // these batches belong to an unknown partition, which Open has logged
 		}
-		f := disposition{next: g.liveEnd(seg.id, e.Base, e.Next)}
-		if f.next > max(e.Base, g.StartOffset()) {
-			f.packed = g.isPacked(offsets{e.Base, f.next})
-			if !f.packed && g.needs(f.next, may) {
+		f := disposition{next: l.liveEnd(seg.id, e.Base, e.Next)}
+		if f.next > max(e.Base, l.StartOffset()) {
+			f.packed = l.isPacked(offsets{e.Base, f.next})
+			if !f.packed && l.needs(f.next, rule) {
 				seg.neededBy.Store(nil) // the upstream may have lost records, or a pack was damaged
 				return nil, false
 			}
@@ -474,11 +474,11 @@ func (s *Store) dispositions(seg *segmentInfo, x segment.Index, may dropRule) (d
 // offsets, once the latter are repacked.
 func (s *Store) hidesRecords(seg *segmentInfo, x segment.Index, disps map[uint32]disposition) bool {
 	for ref, e := range x {
-		g := s.logByRef(ref)
-		if e.TruncatedTo < 0 || g.removed.Load() {
+		l := s.logByRef(ref)
+		if e.TruncatedTo < 0 || l.removed.Load() {
 			continue
 		}
-		visibleFrom := max(e.TruncatedTo, g.StartOffset())
+		visibleFrom := max(e.TruncatedTo, l.StartOffset())
 		if f := disps[ref]; !f.packed && f.next > e.Base {
 			visibleFrom = max(visibleFrom, f.next)
 		}
@@ -515,10 +515,10 @@ func (l *Log) dropBelow(start, age int64) (dropped int64) {
 	return l.advanceStart(start, age)
 }
 
-func (s *Store) logDropped(g *Log, dropped int64) {
+func (s *Store) logDropped(l *Log, dropped int64) {
 	if dropped > 0 {
 		s.limiter.Warn("records dropped before they were drained, as configured for their stream",
-			"partition", g.Partition(), "records", dropped, "logStart", g.StartOffset(), "droppedEver", g.Dropped())
+			"partition", l.Partition(), "records", dropped, "logStart", l.StartOffset(), "droppedEver", l.Dropped())
 	}
 }
 
@@ -542,17 +542,17 @@ func (s *Store) summary(seg *segmentInfo) (segment.Index, error) {
 // freeReplacedPacks frees the replaced packs whose grace period ends no later than until (a Clock.Mono time).
 // It reports whether there were any.
 func (s *Store) freeReplacedPacks(until time.Duration) (freed bool) {
-	for _, l := range s.lanes {
-		for _, g := range s.logsOf(l) {
-			g.mu.Lock()
-			for _, p := range g.packs.retired {
+	for _, ln := range s.lanes {
+		for _, l := range s.logsOf(ln) {
+			l.mu.Lock()
+			for _, p := range l.packs.retired {
 				if p.keepUntil > 0 && p.keepUntil <= until {
 					p.keepUntil = 0
 					freed = true
-					g.freePack(p)
+					l.freePack(p)
 				}
 			}
-			g.mu.Unlock()
+			l.mu.Unlock()
 		}
 	}
 	return freed
@@ -590,13 +590,13 @@ func (s *Store) livePartsLocked(seg *segmentInfo) (parts []segmentPart) {
 	}
 	expired := tooOld(s.clock.age() - seg.age) // by time only: an oversized stream loses its oldest records first, and those may be in packs
 	for _, ref := range slices.Sorted(maps.Keys(x)) {
-		g := s.logByRef(ref)
+		l := s.logByRef(ref)
 		e := x[ref]
-		if g == nil || g.Partition().Stream == "" || g.removed.Load() {
+		if l == nil || l.Partition().Stream == "" || l.removed.Load() {
 			continue
 		}
-		part := segmentPart{log: g, offsets: offsets{max(e.Base, g.StartOffset()), g.liveEnd(seg.id, e.Base, e.Next)}, bytes: e.Bytes}
-		if part.first < part.next && g.needs(part.next, expired) {
+		part := segmentPart{log: l, offsets: offsets{max(e.Base, l.StartOffset()), l.liveEnd(seg.id, e.Base, e.Next)}, bytes: e.Bytes}
+		if part.first < part.next && l.needs(part.next, expired) {
 			parts = append(parts, part)
 		}
 	}
@@ -610,16 +610,16 @@ func (s *Store) markPacked(seg *segmentInfo, fresh bool) {
 	defer s.reclaimMu.Unlock()
 	allPacked := true
 	for _, part := range s.livePartsLocked(seg) {
-		g := part.log
+		l := part.log
 		switch {
-		case !g.isPacked(part.offsets):
+		case !l.isPacked(part.offsets):
 			allPacked = false
-		case !slices.Contains(seg.packedLogs, g.ref):
+		case !slices.Contains(seg.packedLogs, l.ref):
 			fresh = true
-			seg.packedLogs = append(seg.packedLogs, g.ref)
-			g.mu.Lock()
-			g.bytes -= part.bytes // they now count toward its packs
-			g.mu.Unlock()
+			seg.packedLogs = append(seg.packedLogs, l.ref)
+			l.mu.Lock()
+			l.bytes -= part.bytes // they now count toward its packs
+			l.mu.Unlock()
 		}
 	}
 	if fresh {

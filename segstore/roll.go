@@ -10,53 +10,53 @@ import (
 	"cistern/segstore/vfs"
 )
 
-func (l *lane) name() string { return metadata.Lanes[l.index] }
+func (ln *lane) name() string { return metadata.Lanes[ln.index] }
 
 // roll seals the active segment and starts the next one. The new header page and snapshot are written with
 // the next commit, so roll itself does not sync. Nor is the sealed segment's footer synced; if it is lost in
-// a power failure, Open scans the segment instead. l.writeMu must be held.
-func (l *lane) roll(d spaceClass) error {
-	slot, err := l.store.takeSlot(l, d)
-	l.setFull(d, err)
+// a power failure, Open scans the segment instead. ln.writeMu must be held.
+func (ln *lane) roll(class spaceClass) error {
+	slot, err := ln.store.takeSlot(ln, class)
+	ln.setFull(class, err)
 	if err != nil {
 		return err
 	}
-	l.minClass = d
-	if l.store.pool.freeSlots() < l.store.reservedSlots() {
-		l.minClass = forState
+	ln.minClass = class
+	if ln.store.pool.freeSlots() < ln.store.reservedSlots() {
+		ln.minClass = forState
 	}
-	file, size, err := l.openSlot(slot)
+	file, size, err := ln.openSlot(slot)
 	if err != nil {
-		l.store.pool.put(slot)
+		ln.store.pool.put(slot)
 		return err
 	}
-	l.seal()
-	l.file = file
-	l.slot = slot
-	l.header = segment.Header{Store: l.store.id, ID: l.store.segments.begin(slot), FirstSeq: l.seq, SizeBytes: uint32(size), Lane: l.index}
-	l.pos = 0
-	l.enc.Reset(l.header, 0)
-	l.snapMark, _ = l.store.pool.mark()
-	snap := l.snapshot()
-	l.snapPart = snapshotPart{l.header.ID, snap.From, snap.To}
-	buf, err := appendSnapshot(l.enc.Begin(segment.FrameSnapshot, 0), snap)
+	ln.seal()
+	ln.file = file
+	ln.slot = slot
+	ln.header = segment.Header{Store: ln.store.id, ID: ln.store.segments.begin(slot), FirstSeq: ln.seq, SizeBytes: uint32(size), Lane: ln.index}
+	ln.pos = 0
+	ln.enc.Reset(ln.header, 0)
+	ln.snapMark, _ = ln.store.pool.mark()
+	snap := ln.snapshot()
+	ln.snapPart = snapshotPart{ln.header.ID, snap.From, snap.To}
+	buf, err := appendSnapshot(ln.enc.Begin(segment.FrameSnapshot, 0), snap)
 	if err != nil {
 		return err
 	}
-	l.enc.End(buf)
-	l.begun = true
+	ln.enc.End(buf)
+	ln.begun = true
 	return nil
 }
 
-// openSlot opens a slot's file for writing and returns it with its size. l.writeMu must be held.
-func (l *lane) openSlot(slot uint32) (vfs.File, int64, error) {
-	file, err := l.store.fs.Open(l.store.pool.path(slot))
+// openSlot opens a slot's file for writing and returns it with its size. ln.writeMu must be held.
+func (ln *lane) openSlot(slot uint32) (vfs.File, int64, error) {
+	file, err := ln.store.fs.Open(ln.store.pool.path(slot))
 	if err != nil {
 		return nil, 0, fmt.Errorf("open segment %s: %w", slotName(slot), err)
 	}
 	size, err := file.Size()
 	if err == nil {
-		err = l.store.eraseTornSegment(slot, file, size)
+		err = ln.store.eraseTornSegment(slot, file, size)
 	}
 	if err != nil {
 		return nil, 0, errors.Join(err, file.Close())
@@ -90,37 +90,37 @@ func (s *Store) eraseTornSegment(slot uint32, file vfs.File, size int64) error {
 	return nil
 }
 
-// seal writes the footer of the active segment and closes its file. l.writeMu must be held.
-func (l *lane) seal() {
-	if l.file == nil {
+// seal writes the footer of the active segment and closes its file. ln.writeMu must be held.
+func (ln *lane) seal() {
+	if ln.file == nil {
 		return
 	}
 	defer func() {
-		l.file.Close()
-		l.file = nil
+		ln.file.Close()
+		ln.file = nil
 	}()
-	if l.pos == 0 { // its first commit failed
-		l.store.segments.abandon(l.header.ID)
-		l.store.pool.putFailed(l.slot)
+	if ln.pos == 0 { // its first commit failed
+		ln.store.segments.abandon(ln.header.ID)
+		ln.store.pool.putFailed(ln.slot)
 		return
 	}
-	l.activeMu.Lock()
-	seg := l.active
-	index := l.activeIndex
-	l.activeMu.Unlock()
-	l.store.cacheIndex(seg.id, index)
-	l.store.pool.largeCommits.Store(uint64(l.pos) >= (l.seq-l.header.FirstSeq)*largeCommitBytes)
+	ln.activeMu.Lock()
+	seg := ln.active
+	index := ln.activeIndex
+	ln.activeMu.Unlock()
+	ln.store.cacheIndex(seg.id, index)
+	ln.store.pool.largeCommits.Store(uint64(ln.pos) >= (ln.seq-ln.header.FirstSeq)*largeCommitBytes)
 	f := segment.Footer{Trailer: segment.Trailer{SegmentID: seg.id, FirstSeq: seg.firstSeq, LastSeq: seg.lastSeq,
-		AgeMillis: seg.age, Used: uint32(l.pos), Lane: l.index}, Index: index}
-	if n, err := writeFooter(l.file, f, int64(l.header.SizeBytes)); err != nil {
-		l.store.log.Warn("footer not written; the segment will be scanned when needed", "lane", l.name(), "segment", seg.id, "error", err)
+		AgeMillis: seg.age, Used: uint32(ln.pos), Lane: ln.index}, Index: index}
+	if n, err := writeFooter(ln.file, f, int64(ln.header.SizeBytes)); err != nil {
+		ln.store.log.Warn("footer not written; the segment will be scanned when needed", "lane", ln.name(), "segment", seg.id, "error", err)
 	} else {
-		l.store.stats.bytesWritten.Add(n)
+		ln.store.stats.bytesWritten.Add(n)
 	}
 	seg.sealed.Store(true)
-	l.store.pool.mayGrow.Store(true)
-	l.store.wake()
-	chans.Wake(l.store.repackDue)
+	ln.store.pool.mayGrow.Store(true)
+	ln.store.wake()
+	chans.Wake(ln.store.repackDue)
 }
 
 // writeFooter writes a segment's footer at the end of a file of the given size. If the file has been
@@ -138,35 +138,35 @@ func writeFooter(file vfs.File, f segment.Footer, size int64) (written int64, er
 // repair brings a failed lane back into service. It reads the active segment back from the device, bypassing
 // all caches, and reports any acknowledged commits that are missing. The lane then continues in a new
 // segment. Open ignores unacknowledged commits in the old segment, because the new one reuses their sequence
-// numbers. repair acquires l.writeMu.
-func (l *lane) repair() {
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	if l.failure == nil {
+// numbers. repair acquires ln.writeMu.
+func (ln *lane) repair() {
+	ln.writeMu.Lock()
+	defer ln.writeMu.Unlock()
+	if ln.failure == nil {
 		return
 	}
-	if err := l.readBack(); err != nil {
-		l.store.log.Error("journal remains failed: its tail can't be read back", "lane", l.name(), "error", err)
+	if err := ln.readBack(); err != nil {
+		ln.store.log.Error("journal remains failed: its tail can't be read back", "lane", ln.name(), "error", err)
 		return
 	}
-	l.begun = false
-	if err := l.roll(forState); err != nil {
-		l.failure = fmt.Errorf("%w: no new segment: %w", ErrFailed, err)
+	ln.begun = false
+	if err := ln.roll(forState); err != nil {
+		ln.failure = fmt.Errorf("%w: no new segment: %w", ErrFailed, err)
 		return
 	}
-	l.failure = nil
-	l.failed.Store(false)
-	l.store.log.Warn("journal repaired: its tail was read back, and the lane continues in a new segment",
-		"lane", l.name(), "segment", l.header.ID)
+	ln.failure = nil
+	ln.failed.Store(false)
+	ln.store.log.Warn("journal repaired: its tail was read back, and the lane continues in a new segment",
+		"lane", ln.name(), "segment", ln.header.ID)
 }
 
-// readBack verifies that every acknowledged commit in the active segment is on the device. l.writeMu must be
+// readBack verifies that every acknowledged commit in the active segment is on the device. ln.writeMu must be
 // held.
-func (l *lane) readBack() error {
-	if l.file == nil || l.pos == 0 {
+func (ln *lane) readBack() error {
+	if ln.file == nil || ln.pos == 0 {
 		return nil // nothing was acknowledged in this segment
 	}
-	f, err := l.store.fs.OpenRead(l.store.pool.path(l.active.slot))
+	f, err := ln.store.fs.OpenRead(ln.store.pool.path(ln.active.slot))
 	if err != nil {
 		return err
 	}
@@ -174,16 +174,16 @@ func (l *lane) readBack() error {
 	if err := f.DropCache(); err != nil {
 		return err
 	}
-	next := l.header.FirstSeq
-	_, err = segment.Scan(f, l.header, l.seq, func(c segment.Commit) error {
+	next := ln.header.FirstSeq
+	_, err = segment.Scan(f, ln.header, ln.seq, func(c segment.Commit) error {
 		next = c.Seq + 1
 		return nil
-	}, func(d *segment.Damage) { l.store.reportDamage(l, d) })
+	}, func(d *segment.Damage) { ln.store.reportDamage(ln, d) })
 	if err != nil {
 		return err
 	}
-	if next != l.seq {
-		l.store.reportDamage(l, &segment.Damage{SegmentID: l.header.ID, From: 0, To: l.pos, FirstSeq: next, LastSeq: l.seq - 1,
+	if next != ln.seq {
+		ln.store.reportDamage(ln, &segment.Damage{SegmentID: ln.header.ID, From: 0, To: ln.pos, FirstSeq: next, LastSeq: ln.seq - 1,
 			Cause: errors.New("acknowledged commits are not on the device")})
 	}
 	return nil

@@ -118,12 +118,12 @@ const maxLive = 1 << 24
 // keys of State.
 func logKey(ref uint32) string { return string(binary.BigEndian.AppendUint32([]byte(logKeys), ref)) }
 
-// snapshot returns the next part of the snapshot of the lane's logs and all state entries. l.writeMu must be
+// snapshot returns the next part of the snapshot of the lane's logs and all state entries. ln.writeMu must be
 // held.
-func (l *lane) snapshot() snapshot {
-	s := l.store
-	snap := snapshot{Lane: l.index + 1, From: l.nextPart()}
-	space := int(l.header.SizeBytes) / snapshotDivisor
+func (ln *lane) snapshot() snapshot {
+	s := ln.store
+	snap := snapshot{Lane: ln.index + 1, From: ln.nextPart()}
+	space := int(ln.header.SizeBytes) / snapshotDivisor
 	// take reserves space for an entry and reports whether it belongs in this part.
 	take := func(key string, size int) bool {
 		if key < snap.From || snap.To != "" {
@@ -136,8 +136,8 @@ func (l *lane) snapshot() snapshot {
 		return true
 	}
 	snap.Live, snap.Last = s.segments.live()
-	for _, g := range s.logsOf(l) { // their keys sort before all others
-		p := g.position()
+	for _, l := range s.logsOf(ln) { // their keys sort before all others
+		p := l.position()
 		if take(logKey(p.Ref), 50+len(p.Stream)+len(p.Epochs)) {
 			snap.Partitions = append(snap.Partitions, p)
 		}
@@ -155,61 +155,61 @@ func (l *lane) snapshot() snapshot {
 // appendState fills the rest of the open commit's last page with dirty state entries and returns their keys.
 // If segments have expired since the last snapshot, it then appends the list of live segments; once the
 // commit is on disk, the slots freed up to mark become spare. If no other slot is spare, the commit is
-// allowed extra pages for this. l.writeMu must be held.
-func (l *lane) appendState() (keys []string, mark uint64) {
-	slack := func() int { return int(segment.PageAlign(int64(l.enc.Len()))) - l.enc.Len() }
-	if l.pos > 0 && l.store.pool.needsLiveList() {
-		slack = l.remaining
+// allowed extra pages for this. ln.writeMu must be held.
+func (ln *lane) appendState() (keys []string, mark uint64) {
+	slack := func() int { return int(segment.PageAlign(int64(ln.enc.Len()))) - ln.enc.Len() }
+	if ln.pos > 0 && ln.store.pool.needsLiveList() {
+		slack = ln.remaining
 	}
-	mark, useful := l.store.pool.mark()
+	mark, useful := ln.store.pool.mark()
 	var live []byte
-	if useful && l.pos > 0 { // a commit at position 0 already has a snapshot
-		live = l.liveSegments() // before the state entries, which count the records dropped with the other segments
+	if useful && ln.pos > 0 { // a commit at position 0 already has a snapshot
+		live = ln.liveSegments() // before the state entries, which count the records dropped with the other segments
 	}
-	keys, all := l.store.state.appendDirty(&l.enc, slack())
+	keys, all := ln.store.state.appendDirty(&ln.enc, slack())
 	if live == nil || !all || segment.FrameHeaderLen+len(live) > slack() {
 		return keys, 0
 	}
-	l.enc.End(append(l.enc.Begin(segment.FrameSnapshot, 0), live...))
+	ln.enc.End(append(ln.enc.Begin(segment.FrameSnapshot, 0), live...))
 	return keys, mark
 }
 
 // listLive writes the list of live segments in a commit of its own if all free slots are waiting for it.
-// l.writeMu must be held.
-func (l *lane) listLive() error {
-	writable := l.failure == nil && l.file != nil
-	if !writable || !l.store.pool.needsLiveList() {
+// ln.writeMu must be held.
+func (ln *lane) listLive() error {
+	writable := ln.failure == nil && ln.file != nil
+	if !writable || !ln.store.pool.needsLiveList() {
 		return nil
 	}
-	if l.pos == 0 { // the segment's snapshot must be written first, but it predates some of the freed slots
-		if err := l.commitChanges(&change{}); err != nil || !l.store.pool.needsLiveList() {
+	if ln.pos == 0 { // the segment's snapshot must be written first, but it predates some of the freed slots
+		if err := ln.commitChanges(&change{}); err != nil || !ln.store.pool.needsLiveList() {
 			return err
 		}
 	}
-	l.enc.Reset(l.header, l.pos)
-	if l.remaining() <= 0 {
-		l.begun = false
+	ln.enc.Reset(ln.header, ln.pos)
+	if ln.remaining() <= 0 {
+		ln.begun = false
 		return nil
 	}
-	l.changes = append(l.changes, &change{})
-	l.flush()
-	return l.failure
+	ln.changes = append(ln.changes, &change{})
+	ln.flush()
+	return ln.failure
 }
 
 // listLiveInAnyLane calls listLive on every lane, since the lane that needs a slot may have no space for the
 // list. The caller must not hold any lock.
 func (s *Store) listLiveInAnyLane() {
-	for _, l := range s.lanes {
-		l.writeMu.Lock()
-		_ = l.listLive() // an error marks the lane as failed
-		l.writeMu.Unlock()
+	for _, ln := range s.lanes {
+		ln.writeMu.Lock()
+		_ = ln.listLive() // an error marks the lane as failed
+		ln.writeMu.Unlock()
 	}
 }
 
-// liveSegments returns a snapshot that contains only the list of live segments. l.writeMu must be held.
-func (l *lane) liveSegments() []byte {
-	snap := snapshot{Lane: l.index + 1, From: logKeys, To: logKeys}
-	snap.Live, snap.Last = l.store.segments.live()
+// liveSegments returns a snapshot that contains only the list of live segments. ln.writeMu must be held.
+func (ln *lane) liveSegments() []byte {
+	snap := snapshot{Lane: ln.index + 1, From: logKeys, To: logKeys}
+	snap.Live, snap.Last = ln.store.segments.live()
 	b, err := appendSnapshot(nil, snap)
 	if err != nil {
 		return nil
@@ -232,10 +232,10 @@ type snapshotPart struct {
 	from, to string
 }
 
-// nextPart returns the first key of the next snapshot. l.writeMu must be held.
-func (l *lane) nextPart() string {
-	if n := len(l.parts); n > 0 {
-		return l.parts[n-1].to
+// nextPart returns the first key of the next snapshot. ln.writeMu must be held.
+func (ln *lane) nextPart() string {
+	if n := len(ln.parts); n > 0 {
+		return ln.parts[n-1].to
 	}
 	return ""
 }
@@ -264,13 +264,13 @@ func completeFrom(parts []snapshotPart) (from int, ok bool) {
 }
 
 // addPart records that a new segment's snapshot is on disk, and forgets the parts that are no longer needed.
-// l.writeMu must be held.
-func (l *lane) addPart(p snapshotPart) {
-	l.parts = append(l.parts, p)
-	if from, ok := completeFrom(l.parts); ok {
-		l.parts = l.parts[from:]
+// ln.writeMu must be held.
+func (ln *lane) addPart(p snapshotPart) {
+	ln.parts = append(ln.parts, p)
+	if from, ok := completeFrom(ln.parts); ok {
+		ln.parts = ln.parts[from:]
 	}
-	l.firstNeeded.Store(l.parts[0].segment)
+	ln.firstNeeded.Store(ln.parts[0].segment)
 }
 
 // The store's own keys in State start with a byte that no other key starts with, and sort first.

@@ -38,9 +38,9 @@ func (s *Store) UsableBytes() int64 {
 // droppableBytes returns the size of the sealed segments and packs that may be dropped. It stops counting
 // once it exceeds atMost or ctx is canceled.
 func (s *Store) droppableBytes(ctx context.Context, atMost int64) (bytes int64) {
-	for _, g := range s.Logs() {
-		for _, p := range g.packsIn(allOffsets) {
-			if bytes > atMost || g.needs(p.offsets.next, mayDrop) {
+	for _, l := range s.Logs() {
+		for _, p := range l.packsIn(allOffsets) {
+			if bytes > atMost || l.needs(p.offsets.next, mayDrop) {
 				break
 			}
 			bytes += p.diskBytes()
@@ -80,8 +80,8 @@ func (s *Store) isNeeded(seg *segmentInfo) bool {
 		if found.isBacklog() { // this is the reason that pinnedBytes looks for
 			break
 		}
-		if g := s.logByRef(ref); g != nil && !g.isLiveState() {
-			if n := (recordRange{g, g.liveEnd(seg.id, e.Base, e.Next)}); n.next > e.Base && n.log.needs(n.next, mayDrop) && !g.isPacked(offsets{e.Base, n.next}) {
+		if l := s.logByRef(ref); l != nil && !l.isLiveState() {
+			if n := (recordRange{l, l.liveEnd(seg.id, e.Base, e.Next)}); n.next > e.Base && n.log.needs(n.next, mayDrop) && !l.isPacked(offsets{e.Base, n.next}) {
 				found = n
 			}
 		}
@@ -92,9 +92,9 @@ func (s *Store) isNeeded(seg *segmentInfo) bool {
 
 // needs reports whether the log still holds records below next that are unacknowledged or that the rule does not
 // allow dropping.
-func (l *Log) needs(next int64, may dropRule) bool {
+func (l *Log) needs(next int64, rule dropRule) bool {
 	c, _ := l.store.Stream(l.Partition().Stream)
-	return next > l.StartOffset() && (next > l.HighWatermark() || !may(l, c, next))
+	return next > l.StartOffset() && (next > l.HighWatermark() || !rule(l, c, next))
 }
 
 const (

@@ -20,39 +20,39 @@ const (
 )
 
 // stage adds an entry to the open commit. If the entry does not fit, the commit is written first, and a new
-// segment is started if necessary. l.writeMu must be held.
-func (l *lane) stage(e *Entry) error {
+// segment is started if necessary. ln.writeMu must be held.
+func (ln *lane) stage(e *Entry) error {
 	if e.isTruncation() {
-		return l.stageCut(e)
+		return ln.stageCut(e)
 	}
-	g := e.Log
+	l := e.Log
 	h, err := batch.ParseHeader(e.Batch)
 	if err != nil || h.Size() != len(e.Batch) {
-		return fmt.Errorf("%s: not exactly one complete batch: %w", g.Partition(), errors.Join(err, batch.ErrMalformed))
+		return fmt.Errorf("%s: not exactly one complete batch: %w", l.Partition(), errors.Join(err, batch.ErrMalformed))
 	}
 	need := segment.FrameHeaderLen + len(e.Batch)
-	l.flushConflicting(e)
+	ln.flushConflicting(e)
 	if e.Verbatim {
-		if err := g.checkNext(h); err != nil {
+		if err := l.checkNext(h); err != nil {
 			return err
 		}
 	}
-	if err := l.reserve(need, g.spaceClass()); err != nil {
+	if err := ln.reserve(need, l.spaceClass()); err != nil {
 		return err
 	}
-	epoch, err := l.admit(e, h)
+	epoch, err := ln.admit(e, h)
 	if err != nil {
 		return err
 	}
-	l.append(e, h, epoch)
+	ln.append(e, h, epoch)
 	return nil
 }
 
 // flushConflicting writes the open commit if e cannot share a commit with the entries that its log already
-// has in it. l.writeMu must be held.
-func (l *lane) flushConflicting(e *Entry) {
+// has in it. ln.writeMu must be held.
+func (ln *lane) flushConflicting(e *Entry) {
 	if open := e.Log.open; open == openTruncation || (open != openNone && e.isTruncation()) {
-		l.flush()
+		ln.flush()
 	}
 }
 
@@ -67,83 +67,83 @@ func (l *Log) checkNext(h batch.Header) error {
 	return nil
 }
 
-// admit returns the leader epoch for a batch, or an error if the batch is rejected. l.writeMu must be held.
-func (l *lane) admit(e *Entry, h batch.Header) (epoch int32, err error) {
-	g := e.Log
+// admit returns the leader epoch for a batch, or an error if the batch is rejected. ln.writeMu must be held.
+func (ln *lane) admit(e *Entry, h batch.Header) (epoch int32, err error) {
+	l := e.Log
 	epoch = h.LeaderEpoch
 	switch {
 	case e.Admit != nil:
-		if epoch, err = e.Admit(&h, g.next); err != nil {
+		if epoch, err = e.Admit(&h, l.next); err != nil {
 			return 0, err
 		}
 	case !e.Verbatim:
-		epoch = g.Epoch()
+		epoch = l.Epoch()
 	}
 	switch {
 	case e.Verbatim && epoch != h.LeaderEpoch:
-		return 0, fmt.Errorf("%s: batch at %d has leader epoch %d, but epoch %d was admitted: %w", g.Partition(), g.next, h.LeaderEpoch, epoch, ErrWrongEpoch)
-	case epoch < g.lastEpoch:
-		return 0, fmt.Errorf("%s: got leader epoch %d, but the log has reached %d: %w", g.Partition(), epoch, g.lastEpoch, ErrWrongEpoch)
-	case !e.Verbatim && epoch <= g.rejectedEpoch:
-		return 0, fmt.Errorf("%s: leader epoch %d: %w", g.Partition(), epoch, ErrEpochSpent)
+		return 0, fmt.Errorf("%s: batch at %d has leader epoch %d, but epoch %d was admitted: %w", l.Partition(), l.next, h.LeaderEpoch, epoch, ErrWrongEpoch)
+	case epoch < l.lastEpoch:
+		return 0, fmt.Errorf("%s: got leader epoch %d, but the log has reached %d: %w", l.Partition(), epoch, l.lastEpoch, ErrWrongEpoch)
+	case !e.Verbatim && epoch <= l.rejectedEpoch:
+		return 0, fmt.Errorf("%s: leader epoch %d: %w", l.Partition(), epoch, ErrEpochSpent)
 	}
 	return epoch, nil
 }
 
-// append adds a batch to the open commit, which must have space for it. l.writeMu must be held.
-func (l *lane) append(e *Entry, h batch.Header, epoch int32) {
-	g := e.Log
-	pos, payload := l.enc.End(append(l.enc.BeginBatch(g.ref, e.Lag), e.Batch...))
+// append adds a batch to the open commit, which must have space for it. ln.writeMu must be held.
+func (ln *lane) append(e *Entry, h batch.Header, epoch int32) {
+	l := e.Log
+	pos, payload := ln.enc.End(append(ln.enc.BeginBatch(l.ref, e.Lag), e.Batch...))
 	if !e.Verbatim {
-		batch.Stamp(payload, g.next, epoch)
+		batch.Stamp(payload, l.next, epoch)
 	}
-	e.BaseOffset = g.next
-	g.next += int64(h.LastOffsetDelta) + 1
-	g.lastEpoch = epoch
-	if g.open == openNone {
-		g.open = openBatches
-		if g.replicated.Load() {
-			g.open = openShared
-			l.shared = append(l.shared, g)
+	e.BaseOffset = l.next
+	l.next += int64(h.LastOffsetDelta) + 1
+	l.lastEpoch = epoch
+	if l.open == openNone {
+		l.open = openBatches
+		if l.replicated.Load() {
+			l.open = openShared
+			ln.shared = append(ln.shared, l)
 		}
 	}
-	l.staged = append(l.staged, stagedEntry{entry: e, next: g.next, epoch: epoch, times: packed.BatchTimes(&h), pos: pos, frameSize: segment.FrameHeaderLen + len(e.Batch)})
+	ln.staged = append(ln.staged, stagedEntry{entry: e, next: l.next, epoch: epoch, times: packed.BatchTimes(&h), pos: pos, frameSize: segment.FrameHeaderLen + len(e.Batch)})
 }
 
-// stageCut adds a truncation or reset to the open commit. l.writeMu must be held.
-func (l *lane) stageCut(e *Entry) error {
-	g := e.Log
-	l.flushConflicting(e)
-	if err := l.reserve(segment.FrameHeaderLen+24, forState); err != nil { // must precede the checks, since it may free records above Offset
+// stageCut adds a truncation or reset to the open commit. ln.writeMu must be held.
+func (ln *lane) stageCut(e *Entry) error {
+	l := e.Log
+	ln.flushConflicting(e)
+	if err := ln.reserve(segment.FrameHeaderLen+24, forState); err != nil { // must precede the checks, since it may free records above Offset
 		return err
 	}
 	at := e.Offset
 	kind := segment.FrameTruncate
 	var err error
 	switch {
-	case !g.isValidCut(e):
-		return fmt.Errorf("%s: cut to %d: %w", g.Partition(), at, ErrOffsetOutOfRange)
+	case !l.isValidCut(e):
+		return fmt.Errorf("%s: cut to %d: %w", l.Partition(), at, ErrOffsetOutOfRange)
 	case e.Reset:
 		kind = segment.FrameReset
 	default:
-		at, err = g.batchAt(at)
+		at, err = l.batchAt(at)
 	}
 	if err != nil {
-		return fmt.Errorf("%s: cut to %d: %w", g.Partition(), e.Offset, err)
+		return fmt.Errorf("%s: cut to %d: %w", l.Partition(), e.Offset, err)
 	}
 	if e.Admit != nil {
 		if _, err := e.Admit(nil, at); err != nil {
 			return err
 		}
 	}
-	buf := binary.BigEndian.AppendUint64(l.enc.Begin(kind, g.ref), uint64(at))
+	buf := binary.BigEndian.AppendUint64(ln.enc.Begin(kind, l.ref), uint64(at))
 	if e.Reset {
-		buf = binary.BigEndian.AppendUint64(buf, g.resets+1)
+		buf = binary.BigEndian.AppendUint64(buf, l.resets+1)
 	}
-	pos, _ := l.enc.End(binary.BigEndian.AppendUint64(buf, g.Truncations()+1))
-	g.next = at
-	g.open = openTruncation
-	l.staged = append(l.staged, stagedEntry{entry: e, next: at, pos: pos})
+	pos, _ := ln.enc.End(binary.BigEndian.AppendUint64(buf, l.Truncations()+1))
+	l.next = at
+	l.open = openTruncation
+	ln.staged = append(ln.staged, stagedEntry{entry: e, next: at, pos: pos})
 	return nil
 }
 
@@ -156,36 +156,36 @@ func (l *Log) isValidCut(e *Entry) bool {
 	return e.Offset >= l.StartOffset() && e.Offset <= l.next
 }
 
-// reserve makes space for need more bytes in the open commit. l.writeMu must be held.
-func (l *lane) reserve(need int, d spaceClass) error {
-	if l.failure != nil {
-		return l.failure
+// reserve makes space for need more bytes in the open commit. ln.writeMu must be held.
+func (ln *lane) reserve(need int, class spaceClass) error {
+	if ln.failure != nil {
+		return ln.failure
 	}
-	if d < l.minClass {
-		err := l.store.findRecordSpace(l, 0, d)
-		if l.setFull(d, err); err != nil {
+	if class < ln.minClass {
+		err := ln.store.findRecordSpace(ln, 0, class)
+		if ln.setFull(class, err); err != nil {
 			return err
 		}
-		l.minClass = d
+		ln.minClass = class
 	}
-	if l.file != nil && l.fits(need) {
+	if ln.file != nil && ln.fits(need) {
 		return nil
 	}
-	if len(l.staged)+len(l.changes) > 0 {
-		l.flush()
-		if l.failure != nil {
-			return l.failure
+	if len(ln.staged)+len(ln.changes) > 0 {
+		ln.flush()
+		if ln.failure != nil {
+			return ln.failure
 		}
-		if l.fits(need) {
+		if ln.fits(need) {
 			return nil
 		}
 	}
-	if fresh := l.file != nil && l.pos == 0; !fresh {
-		if err := l.roll(d); err != nil {
+	if fresh := ln.file != nil && ln.pos == 0; !fresh {
+		if err := ln.roll(class); err != nil {
 			return err
 		}
 	}
-	if !l.fits(need) {
+	if !ln.fits(need) {
 		return ErrTooLarge
 	}
 	return nil
@@ -193,16 +193,16 @@ func (l *lane) reserve(need int, d spaceClass) error {
 
 // fits starts the next commit if none is open, and reports whether it has space for need more bytes. While no
 // slot is available for the next segment, part of this segment is held back for the list of live segments
-// (see listLive). l.writeMu must be held.
-func (l *lane) fits(need int) bool {
-	if !l.begun {
-		l.enc.Reset(l.header, l.pos)
-		l.begun = true
+// (see listLive). ln.writeMu must be held.
+func (ln *lane) fits(need int) bool {
+	if !ln.begun {
+		ln.enc.Reset(ln.header, ln.pos)
+		ln.begun = true
 	}
-	space := l.remaining()
-	first := l.pos == 0 && len(l.staged)+len(l.changes) == 0 // the first entry may need the whole segment
-	if !first && l.store.pool.isExhausted() {
-		space -= int(l.header.SizeBytes) / listDivisor
+	space := ln.remaining()
+	first := ln.pos == 0 && len(ln.staged)+len(ln.changes) == 0 // the first entry may need the whole segment
+	if !first && ln.store.pool.isExhausted() {
+		space -= int(ln.header.SizeBytes) / listDivisor
 	}
 	return need <= space
 }
@@ -212,14 +212,14 @@ func (l *lane) fits(need int) bool {
 const listDivisor = 8
 
 // remaining returns how many more bytes the open commit can hold, allowing for the footer that the segment would
-// need with one more batch. l.writeMu must be held.
-func (l *lane) remaining() int {
-	partitions := len(l.staged) + 1
-	batches := len(l.staged) + 1
-	if l.pos > 0 {
-		partitions += len(l.activeIndex)
-		batches += l.batches
+// need with one more batch. ln.writeMu must be held.
+func (ln *lane) remaining() int {
+	partitions := len(ln.staged) + 1
+	batches := len(ln.staged) + 1
+	if ln.pos > 0 {
+		partitions += len(ln.activeIndex)
+		batches += ln.batches
 	}
 	footer := segment.MaxFooter(partitions, batches)
-	return int(int64(l.header.SizeBytes)-footer-l.pos) - l.enc.Len()
+	return int(int64(ln.header.SizeBytes)-footer-ln.pos) - ln.enc.Len()
 }

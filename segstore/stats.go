@@ -36,22 +36,22 @@ type Stats = storestatus.StoreStats
 // WritesFail reports whether a lane has stopped after a write error or its last commit failed. Both are
 // checked because a lane stops only briefly if the disk is still readable.
 func (s *Store) WritesFail() bool {
-	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.failed.Load() || l.flushes.Failing() })
+	return slices.ContainsFunc(s.lanes, func(ln *lane) bool { return ln.failed.Load() || ln.flushes.Failing() })
 }
 
 // PendingFlush returns how long the oldest flush in progress has been running, or 0 if there is none. It
 // never blocks.
 func (s *Store) PendingFlush() (longest time.Duration) {
-	for _, l := range s.lanes {
-		longest = max(longest, l.flushes.Pending())
+	for _, ln := range s.lanes {
+		longest = max(longest, ln.flushes.Pending())
 	}
 	return longest
 }
 
 // FlushTime returns Stats.FlushSeconds as a duration. Unlike Stats, it never blocks.
 func (s *Store) FlushTime() (slowest time.Duration) {
-	for _, l := range s.lanes {
-		slowest = max(slowest, l.flushes.Damped())
+	for _, ln := range s.lanes {
+		slowest = max(slowest, ln.flushes.Damped())
 	}
 	return slowest
 }
@@ -61,9 +61,9 @@ func (s *Store) IsFull() bool { return s.FullLanes() != 0 }
 
 // FullLanes is like IsFull, but per lane: bit i is set if lane metadata.Lanes[i] is full.
 func (s *Store) FullLanes() (bits uint8) {
-	for _, l := range s.lanes {
-		if l.isFullFor(forBacklog) {
-			bits |= 1 << l.index
+	for _, ln := range s.lanes {
+		if ln.isFullFor(forBacklog) {
+			bits |= 1 << ln.index
 		}
 	}
 	return bits
@@ -72,15 +72,15 @@ func (s *Store) FullLanes() (bits uint8) {
 // FlushStalls reports whether the disk is stalling or failing during flushes, or has done so in the last two
 // minutes. See flushtime.Meter.Stalls.
 func (s *Store) FlushStalls() bool {
-	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.flushes.Stalls() })
+	return slices.ContainsFunc(s.lanes, func(ln *lane) bool { return ln.flushes.Stalls() })
 }
 
 // sampleSlowLanes writes an empty commit where that is the only way to learn whether the disk is still slow. A full
 // disk keeps its last space for the drain's cursors.
 func (s *Store) sampleSlowLanes() {
-	for _, l := range s.lanes {
-		if l.flushes.NeedsSample() && !s.IsFull() {
-			_ = l.save(&change{}) // a write error marks the lane as failed
+	for _, ln := range s.lanes {
+		if ln.flushes.NeedsSample() && !s.IsFull() {
+			_ = ln.save(&change{}) // a write error marks the lane as failed
 		}
 	}
 }
@@ -109,10 +109,10 @@ func (s *Store) Stats() Stats {
 		st.Unreadable = append(st.Unreadable, u.Error())
 	}
 	st.Patches, st.PatchedRecords, st.PatchedBytes = s.patchUsage()
-	for _, l := range s.lanes {
-		if l.failed.Load() {
+	for _, ln := range s.lanes {
+		if ln.failed.Load() {
 			st.Failed = true
-			st.FailureReason = *l.failureReason.Load()
+			st.FailureReason = *ln.failureReason.Load()
 		}
 	}
 	st.FlushSeconds = s.FlushTime().Seconds()

@@ -263,8 +263,8 @@ func (s *Store) Run(ctx context.Context) error {
 	for {
 		s.updateManifest() // first, because refill takes seconds on slow SD cards
 		s.pool.refill(ctx, s.spareSlots())
-		for _, l := range s.lanes {
-			l.repair()
+		for _, ln := range s.lanes {
+			ln.repair()
 		}
 		err := s.findLosses()
 		if err != nil && !failing { // the search is retried every few seconds, but warn only once
@@ -312,8 +312,8 @@ func (s *Store) Close() error {
 	if s.closing.Swap(true) {
 		return nil
 	}
-	for _, l := range s.lanes {
-		l.stop()
+	for _, ln := range s.lanes {
+		ln.stop()
 	}
 	s.repacker.awaitIdle()
 	err := errors.Join(s.SaveState(), s.writeManifest(true))
@@ -327,14 +327,14 @@ func (s *Store) isClosing() bool { return s.closing.Load() }
 // has not failed.
 func (s *Store) stateLane() *lane {
 	best := s.lanes[defaultStateLane]
-	for _, l := range s.lanes {
-		works := !l.failed.Load()
-		used := l.firstNeeded.Load() > 0
+	for _, ln := range s.lanes {
+		works := !ln.failed.Load()
+		used := ln.firstNeeded.Load() > 0
 		if !works || !used {
 			continue
 		}
 		if best.firstNeeded.Load() == 0 || best.failed.Load() {
-			best = l
+			best = ln
 		}
 	}
 	return best
@@ -349,18 +349,18 @@ func (s *Store) SaveState() error {
 	if len(changes) == 0 {
 		return nil
 	}
-	l := s.stateLane()
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	return l.commitChanges(changes...)
+	ln := s.stateLane()
+	ln.writeMu.Lock()
+	defer ln.writeMu.Unlock()
+	return ln.commitChanges(changes...)
 }
 
 // closeFiles closes all open files.
 func (s *Store) closeFiles() {
-	for _, l := range s.lanes {
-		if l.file != nil {
-			l.file.Close()
-			l.file = nil
+	for _, ln := range s.lanes {
+		if ln.file != nil {
+			ln.file.Close()
+			ln.file = nil
 		}
 	}
 	if s.files != nil {

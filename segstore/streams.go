@@ -102,8 +102,8 @@ func (s *Store) planStream(c metadata.StreamConfig) (*streamRecord, error) {
 	}
 	rec := &streamRecord{Config: c}
 	for p := range c.Partitions {
-		if g := s.logs[metadata.PartitionID{Stream: c.Name, Partition: p}]; g != nil {
-			rec.Refs = append(rec.Refs, g.ref)
+		if l := s.logs[metadata.PartitionID{Stream: c.Name, Partition: p}]; l != nil {
+			rec.Refs = append(rec.Refs, l.ref)
 			continue
 		}
 		rec.Refs = append(rec.Refs, s.nextRef)
@@ -130,16 +130,16 @@ func (s *Store) bindStream(rec *streamRecord) {
 		s.streams[rec.Config.Name] = rec.Config
 	}
 	for p, ref := range rec.Refs {
-		g := s.logOf(ref, rec.lane())
-		g.removed.Store(rec.Removed > 0)
-		g.siteOnly.Store(isSiteOnly(&rec.Config))
+		l := s.logOf(ref, rec.lane())
+		l.removed.Store(rec.Removed > 0)
+		l.siteOnly.Store(isSiteOnly(&rec.Config))
 		if rec.Removed > 0 || metadata.IsOrphan(rec.Config.Name) {
-			g.pinned.Store(false)
+			l.pinned.Store(false)
 		}
-		g.local.Store(!rec.Config.Drains())
+		l.local.Store(!rec.Config.Drains())
 		if id := (metadata.PartitionID{Stream: rec.Config.Name, Partition: int32(p)}); rec.Removed == 0 {
-			g.name.Store(&id)
-			s.logs[id] = g
+			l.name.Store(&id)
+			s.logs[id] = l
 		}
 	}
 }
@@ -152,23 +152,23 @@ func isSiteOnly(c *metadata.StreamConfig) bool {
 
 // logOf returns the log with the given number, creating an unnamed one if necessary.
 func (s *Store) logOf(ref uint32, lane uint8) *Log {
-	if g := s.refs[ref]; g != nil {
-		return g
+	if l := s.refs[ref]; l != nil {
+		return l
 	}
-	g := &Log{store: s, lane: s.lanes[lane], ref: ref, cursor: -1, lastEpoch: -1, rejectedEpoch: -1}
-	g.name.Store(&metadata.PartitionID{})
-	s.refs[ref] = g
+	l := &Log{store: s, lane: s.lanes[lane], ref: ref, cursor: -1, lastEpoch: -1, rejectedEpoch: -1}
+	l.name.Store(&metadata.PartitionID{})
+	s.refs[ref] = l
 	s.nextRef = max(s.nextRef, ref+1)
-	return g
+	return l
 }
 
 // logsOf returns a lane's logs sorted by number, excluding removed ones.
-func (s *Store) logsOf(l *lane) (logs []*Log) {
+func (s *Store) logsOf(ln *lane) (logs []*Log) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	for _, g := range s.refs {
-		if g.lane == l && !g.removed.Load() {
-			logs = append(logs, g)
+	for _, l := range s.refs {
+		if l.lane == ln && !l.removed.Load() {
+			logs = append(logs, l)
 		}
 	}
 	slices.SortFunc(logs, func(a, b *Log) int { return int(int64(a.ref) - int64(b.ref)) })

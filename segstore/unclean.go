@@ -17,9 +17,9 @@ import (
 // The loss of records newer than the manifest may go undetected.
 func (s *Store) Unclean() []metadata.PartitionID {
 	var out []metadata.PartitionID
-	for _, g := range s.Logs() {
-		if g.unclean.Load() || g.lane.damaged.Load() {
-			out = append(out, g.Partition())
+	for _, l := range s.Logs() {
+		if l.unclean.Load() || l.lane.damaged.Load() {
+			out = append(out, l.Partition())
 		}
 	}
 	return out
@@ -42,11 +42,11 @@ func (s *Store) ForgetUnclean() error {
 	if _, err := s.state.Drop(uncleanKeys, func(string) bool { return true }); err != nil {
 		return err
 	}
-	for _, g := range s.Logs() {
-		g.unclean.Store(false)
+	for _, l := range s.Logs() {
+		l.unclean.Store(false)
 	}
-	for _, l := range s.lanes {
-		l.damaged.Store(false)
+	for _, ln := range s.lanes {
+		ln.damaged.Store(false)
 	}
 	return nil
 }
@@ -54,9 +54,9 @@ func (s *Store) ForgetUnclean() error {
 func (l *Log) uncleanKey() string { return fmt.Sprint(uncleanKeys, l.ref) }
 
 // setUnclean marks all logs in the lane as unclean. The mark becomes durable with the next commit.
-func (l *lane) setUnclean() {
-	l.damaged.Store(true)
-	l.store.state.Put(uncleanKeys+l.name(), []byte{1})
+func (ln *lane) setUnclean() {
+	ln.damaged.Store(true)
+	ln.store.state.Put(uncleanKeys+ln.name(), []byte{1})
 }
 
 // checkManifest compares the recovered journal with the manifest. If a lane ends before the manifest's last
@@ -69,38 +69,38 @@ func (s *Store) checkManifest() {
 		w.Clean = false
 	}
 	s.opened.Clean = w.Clean
-	for i, l := range s.lanes {
-		l.damaged.Store(s.state.Get(uncleanKeys+l.name()) != nil)
+	for i, ln := range s.lanes {
+		ln.damaged.Store(s.state.Get(uncleanKeys+ln.name()) != nil)
 		if s.manifestMissing {
-			l.setUnclean()
+			ln.setUnclean()
 		}
-		if i >= len(w.Commits) || w.Commits[i] <= l.syncedSeq.Load() {
+		if i >= len(w.Commits) || w.Commits[i] <= ln.syncedSeq.Load() {
 			continue
 		}
-		l.lostEnd = true
-		s.log.Error("the disk lost acknowledged commits: the journal ends too early", incident.DiskDamage.Attr(), "lane", l.name(), "end", l.syncedSeq.Load(), "knownEnd", w.Commits[i])
+		ln.lostEnd = true
+		s.log.Error("the disk lost acknowledged commits: the journal ends too early", incident.DiskDamage.Attr(), "lane", ln.name(), "end", ln.syncedSeq.Load(), "knownEnd", w.Commits[i])
 		if !w.Clean {
-			l.setUnclean()
+			ln.setUnclean()
 		}
 		s.lostLogs = slices.DeleteFunc(slices.Clone(w.Logs), func(x logEnd) bool { return s.refs[x.Ref] != nil })
 	}
 	for _, x := range w.Logs {
-		g := s.refs[x.Ref]
-		if g == nil || x.End == g.end {
+		l := s.refs[x.Ref]
+		if l == nil || x.End == l.end {
 			continue
 		}
 		// After a clean shutdown any mismatch is a loss: if the log ends later, the disk lost a truncation.
-		lostTail := g.lane.lostEnd && x.End > g.end
+		lostTail := l.lane.lostEnd && x.End > l.end
 		if !w.Clean && !lostTail {
 			continue
 		}
-		g.tailFirst = g.end
-		g.tailNext = x.End
-		s.log.Error("the disk lost acknowledged records: the log does not end at its known end", incident.DiskDamage.Attr(), "partition", g.Partition(), "end", g.end, "knownEnd", x.End)
-		s.state.Put(g.uncleanKey(), []byte{1})
+		l.tailFirst = l.end
+		l.tailNext = x.End
+		s.log.Error("the disk lost acknowledged records: the log does not end at its known end", incident.DiskDamage.Attr(), "partition", l.Partition(), "end", l.end, "knownEnd", x.End)
+		s.state.Put(l.uncleanKey(), []byte{1})
 	}
-	for _, g := range s.Logs() {
-		g.unclean.Store(s.state.Get(g.uncleanKey()) != nil)
+	for _, l := range s.Logs() {
+		l.unclean.Store(s.state.Get(l.uncleanKey()) != nil)
 	}
 }
 

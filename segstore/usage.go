@@ -37,19 +37,19 @@ func (s *Store) Usage() Usage {
 	defer s.usageMu.Unlock()
 	u := Usage{CapacityBytes: s.capacity()}
 	samples := 0
-	for _, g := range s.Logs() {
-		c, _ := s.Stream(g.Partition().Stream)
-		if g.siteOnly.Load() || metadata.IsTable(c.Name) {
+	for _, l := range s.Logs() {
+		c, _ := s.Stream(l.Partition().Stream)
+		if l.siteOnly.Load() || metadata.IsTable(c.Name) {
 			continue
 		}
-		packedBytes, journalBytes := g.backlogBytes()
-		appended := g.get(&g.growth.appended)
-		gr := &g.growth
+		packedBytes, journalBytes := l.backlogBytes()
+		appended := l.get(&l.growth.appended)
+		gr := &l.growth
 		stale := appended-gr.sampled > min(gr.sampled, usageSampleInterval)
 		needsFirstSample := gr.ratio == 0 && journalBytes > 0
 		if (stale || needsFirstSample) && samples < maxUsageSamples {
-			end := g.EndOffset()
-			gr.ratio = g.sampleRatio(offsets{end - usageSampleRecords, end}, blockBytes(s.cfg.SegmentBytes), false)
+			end := l.EndOffset()
+			gr.ratio = l.sampleRatio(offsets{end - usageSampleRecords, end}, blockBytes(s.cfg.SegmentBytes), false)
 			gr.sampled = appended
 			samples++
 		}

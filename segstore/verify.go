@@ -62,9 +62,9 @@ func (in *Inspector) Verify(progress func(percent int)) (VerifyReport, error) {
 	}
 	defer s.Close()
 	v.report.Segments = s.segments.count()
-	for ref, g := range s.refs {
-		if !g.removed.Load() {
-			v.logs[ref] = &verifiedLog{PartitionReport{First: g.StartOffset(), Next: g.StartOffset()}, g}
+	for ref, l := range s.refs {
+		if !l.removed.Load() {
+			v.logs[ref] = &verifiedLog{PartitionReport{First: l.StartOffset(), Next: l.StartOffset()}, l}
 		}
 	}
 	v.report.PackedFiles = len(in.store.foundPacks)
@@ -108,10 +108,10 @@ type verifiedLog struct {
 // readSegments reads the records of all logs one sealed segment at a time, so that each segment is read only
 // once.
 func (v *verifier) readSegments(s *Store) {
-	for _, l := range s.lanes {
-		for seg := s.segments.from(l.index, 0); seg != nil; seg = s.segments.from(l.index, seg.id+1) {
+	for _, ln := range s.lanes {
+		for seg := s.segments.from(ln.index, 0); seg != nil; seg = s.segments.from(ln.index, seg.id+1) {
 			v.report.Commits += int64(seg.lastSeq + 1 - seg.firstSeq)
-			for _, key := range s.state.Keys(damageKey(l, seg.id)) {
+			for _, key := range s.state.Keys(damageKey(ln, seg.id)) {
 				v.problems.addLocation(slotName(seg.slot), string(s.state.Get(key)))
 			}
 			if seg.sealed.Load() {
@@ -152,24 +152,24 @@ func (v *verifier) read(p *verifiedLog, limit int64) {
 
 // addRepairs lists the log's patches, and also its damaged packs if no records were lost with them.
 func (v *verifier) addRepairs(log *verifiedLog) {
-	g := log.log
+	l := log.log
 	for at := int64(0); ; {
-		first, last, ok := g.Patched(at)
+		first, last, ok := l.Patched(at)
 		if !ok {
 			break
 		}
-		for next, end, more := g.Patched(last + 1); more && next == last+1; next, end, more = g.Patched(last + 1) {
+		for next, end, more := l.Patched(last + 1); more && next == last+1; next, end, more = l.Patched(last + 1) {
 			last = end
 		}
 		location := ""
-		_, err := g.readJournal(first, g.synced(), nil, 1)
+		_, err := l.readJournal(first, l.synced(), nil, 1)
 		if lost, ok := errors.AsType[*CorruptError](err); ok && lost.File != "" {
 			location = " from " + lost.File
 		}
-		v.repaired.add("%s: records %d to %d can't be read%s, and were fetched from another gateway", g.Partition(), first, last, location)
+		v.repaired.add("%s: records %d to %d can't be read%s, and were fetched from another gateway", l.Partition(), first, last, location)
 		at = last + 1
 	}
-	for _, p := range g.packsIn(allOffsets) {
+	for _, p := range l.packsIn(allOffsets) {
 		if p.damaged.Load() && log.Missing == 0 {
 			v.repaired.add("%s is damaged, but all its records can be read; the gateway will rewrite it", p.name)
 		}
