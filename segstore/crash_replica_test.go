@@ -127,7 +127,7 @@ func (m *followerModel) run(s *Store) error {
 				g.SetHighWatermark(g.EndOffset())
 				g.Release(m.drained[p])
 			}
-			s.retain()
+			s.applyRetention()
 		default:
 			err = m.append(s, p)
 		}

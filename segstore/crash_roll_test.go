@@ -153,7 +153,7 @@ func TestTornSegmentBehindOldFooterStaysHidden(t *testing.T) {
 	r := newTornRoll(t)
 	first, _ := r.roll(100)
 	r.s.Log(pid(0)).Release(int64(len(r.confirmed)))
-	if !r.s.freeOldest(0, releasedBelow) {
+	if !r.s.freeOldest(0, allowReleased) {
 		t.Fatal("the first segment was not freed")
 	}
 	// cutRollIntoFirst returns the disk as it was before the first commit in that slot.
@@ -186,7 +186,7 @@ func TestSegmentOutlivesTheNextOne(t *testing.T) {
 	_, second := r.roll(largeValue)
 	r.roll(largeValue)
 	r.s.Log(pid(0)).Release(int64(len(r.confirmed)))
-	if !r.s.freeOldest(0, releasedBelow) {
+	if !r.s.freeOldest(0, allowReleased) {
 		t.Fatal("the second segment was not freed")
 	}
 	for begun := ""; begun != second; {

@@ -60,7 +60,7 @@ func (r *tornRoll) firstWriteAfter(oldSize, size int) *firstWrite {
 
 func (r *tornRoll) expireAll() {
 	r.s.Log(pid(0)).Release(int64(len(r.confirmed)))
-	for r.s.freeOldest(0, releasedBelow) {
+	for r.s.freeOldest(0, allowReleased) {
 	}
 }
 

@@ -82,7 +82,7 @@ func (m *model) run(s *Store, start int) error {
 				m.drained[p] = int64(len(m.confirmed[p]))
 				s.Log(pid(p)).Release(m.drained[p])
 			}
-			s.retain()
+			s.applyRetention()
 		default:
 			err = m.append(s, step, []int{300, 9000, 20000}[step%3])
 		}

@@ -392,7 +392,7 @@ func (d *diskImage) verify(maxLost int, closed, harmless bool) {
 		t.Errorf("after another start %d records are lost, want %d", again, n)
 	}
 
-	for s.freeFirst(s.lanes[1], func(*Log, metadata.StreamConfig, int64) bool { return true }) {
+	for s.freeOldestIn(s.lanes[1], func(*Log, metadata.StreamConfig, int64) bool { return true }) {
 	}
 	held, dropped := d.drain(s), 0
 	for _, g := range s.Logs() {

@@ -189,7 +189,7 @@ func TestIdleDiskIsSampledWhileSlow(t *testing.T) {
 		idle := func(d time.Duration) {
 			for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(retentionInterval) {
 				s.sampleSlowLanes()
-				s.retain()
+				s.applyRetention()
 			}
 		}
 		await.NoError(t, s.PutStream(metadata.DefaultStreamConfig("s")))

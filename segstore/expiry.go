@@ -128,8 +128,8 @@ func (l *Log) expireBelow(limit func() int64, isExpired func(segment.Arrival) bo
 		return false
 	}
 	l.markSegments(last)
-	dropped := l.dropBelow(last.Next, last.Arrival.Age())
-	s.logDropped(l, dropped)
+	dropped := l.deleteBelow(last.Next, last.Arrival.Age())
+	l.warnDropped(dropped)
 	return dropped > 0
 }
 

@@ -231,7 +231,7 @@ func TestFullDisk(t *testing.T) {
 			}
 			before := len(confirmed)
 			g.Release(int64(before) - 3) // the uplink is back
-			s.retain()
+			s.applyRetention()
 			s.reopenLanes()
 			if g.Condition() != Ready {
 				t.Fatal("the lane is still full after its records were drained")
@@ -415,13 +415,13 @@ func TestUnknownPartitionIsKept(t *testing.T) {
 	s.mu.Lock()
 	delete(s.refs, g.ref)
 	s.mu.Unlock()
-	if s.free(seg, releasedBelow) {
+	if s.freeSegment(seg, allowReleased) {
 		t.Error("a segment with batches of an unknown partition was freed")
 	}
 	s.mu.Lock()
 	s.refs[g.ref] = g
 	s.mu.Unlock()
-	if !s.free(seg, releasedBelow) {
+	if !s.freeSegment(seg, allowReleased) {
 		t.Error("a segment with drained batches of a known partition was not freed")
 	}
 }

@@ -135,7 +135,7 @@ func (f *fullStore) useFreedSpace(name string, drops bool) {
 			for _, g := range f.Logs() {
 				g.Release(g.EndOffset())
 			}
-			f.retain()
+			f.applyRetention()
 			f.reopenLanes()
 		}
 		for n := range f.slots * MinSegmentBytes / f.batchBytes {

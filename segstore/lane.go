@@ -134,6 +134,13 @@ func newLane(s *Store, index uint8) *lane {
 	return &lane{store: s, index: index, signal: make(chan struct{}, 1), done: make(chan struct{}), activeIndex: segment.Index{}}
 }
 
+// isUsed reports whether the lane has any segments. A lane takes no space until its first commit.
+func (ln *lane) isUsed() bool { return ln.firstNeeded.Load() > 0 }
+
+// hasFreshSegment reports whether the lane has started a segment whose first commit is still to be written. ln.writeMu
+// must be held.
+func (ln *lane) hasFreshSegment() bool { return ln.file != nil && ln.pos == 0 }
+
 // Submit queues a group on its lane. All entries must belong to the same lane. Submit never blocks, so
 // callers must limit how much they submit. Errors are reported in each entry's Err; see [Store.Commit].
 func (s *Store) Submit(g *Group) {

@@ -206,7 +206,7 @@ func TestPowerCutCountsDropped(t *testing.T) {
 			if err := appendValue(s, s.Log(pid(0)), t, padded(i, 3700+i*37%230)); err != nil {
 				return err
 			}
-			s.retain()
+			s.applyRetention()
 		}
 		return nil
 	}

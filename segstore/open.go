@@ -188,7 +188,7 @@ func (s *Store) storeOfFiles() (id segment.StoreID, ok bool, err error) {
 // saveStart makes the new incarnation and the results of recovery durable.
 func (s *Store) saveStart() error {
 	s.incarnation++
-	if s.stateLane().firstNeeded.Load() > 0 { // otherwise there is nothing to lose yet
+	if s.stateLane().isUsed() { // otherwise there is nothing to lose yet
 		s.state.Put(startsKey, binary.BigEndian.AppendUint64(nil, s.incarnation))
 	}
 	if err := s.loadTimeline(); err != nil {

@@ -190,7 +190,7 @@ func TestOrphanDuringWrites(t *testing.T) {
 					close(begun)
 				}
 				g.Release(g.EndOffset())
-				s.retain()
+				s.applyRetention()
 			}
 		})
 		<-begun

@@ -109,7 +109,7 @@ func (w *packWriter) write(span offsets, read source) error {
 	r := w.repacker
 	for span.first < span.next {
 		p, err := w.writePack(span, read)
-		if noSpace(err) && !r.deleteDidNotHelp && r.journal.makeSpace() {
+		if noSpace(err) && !r.deleteDidNotHelp && r.journal.deleteUnusedFiles() {
 			p, err = w.writePack(span, read)
 			r.deleteDidNotHelp = noSpace(err)
 		}
@@ -312,7 +312,7 @@ func (r *repacker) allocate(n int64, isPatch bool) error {
 		return nil
 	}
 	for !r.pool.allocate(n, 0) {
-		if r.journal.makeSpace() {
+		if r.journal.deleteUnusedFiles() {
 			continue
 		}
 		if !r.pool.allocate(n, r.pool.size) {

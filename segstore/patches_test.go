@@ -225,7 +225,7 @@ func TestPatchesAreRemoved(t *testing.T) {
 	t.Run("expired", func(t *testing.T) {
 		pair, g := build(t)
 		g.Release(300)
-		if !pair.store.freeFirst(pair.store.lanes[1], releasedBelow) || g.StartOffset() == 0 {
+		if !pair.store.freeOldestIn(pair.store.lanes[1], allowReleased) || g.StartOffset() == 0 {
 			t.Fatal("no segment was freed")
 		}
 		want := 29 - int(g.StartOffset()-1)/10
@@ -366,7 +366,7 @@ func TestPowerCutWhilePatching(t *testing.T) {
 			if _, err = g.Patch(fetchTo(t, peer, 76, 90)); err == nil {
 				confirmed = 90
 				g.Release(g.EndOffset())
-				pair.store.free(seg, releasedBelow)
+				pair.store.freeSegment(seg, allowReleased)
 				pair.store.removeFreedPacks()
 				_, err = pair.store.Commit(Entry{Log: g, Truncate: true, Offset: 90})
 				pair.store.removeFreedPacks()
@@ -449,7 +449,7 @@ func TestPatchDuringOtherWork(t *testing.T) {
 		mustCommit(t, Entry{Log: g, Truncate: true, Offset: end})
 		if end%50 == 0 {
 			g.Release(end)
-			pair.store.freeFirst(pair.store.lanes[1], releasedBelow)
+			pair.store.freeOldestIn(pair.store.lanes[1], allowReleased)
 		}
 	}
 	close(stop)

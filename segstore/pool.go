@@ -37,7 +37,7 @@ type pool struct {
 	waiters  atomic.Int32 // number of take calls waiting for createMu; refill does not pause while there are any
 
 	largeCommits atomic.Bool // the most recently sealed segment had large commits; see largeCommitBytes
-	hasRepacked  atomic.Bool // the most recently freed segment was repacked, so its slot will be reused soon
+	isBusy       atomic.Bool // the journal should grow to journalSlots; see Store.trackRotation
 	hasSurplus   atomic.Bool // see Store.findSurplus
 	mayGrow      atomic.Bool // a segment has been sealed since refill last created a slot for wear leveling
 
@@ -337,7 +337,7 @@ func (p *pool) refill(ctx context.Context, want int) {
 		if _, _, spare := p.usage(); spare >= want && !p.needsMoreSlots() {
 			return
 		}
-		if p.isOverdrawn() || p.isFSStillFull() {
+		if p.exceedsMaxBytes() || p.isFSStillFull() {
 			return
 		}
 		slot, err := p.create(ctx, zeroPaceSleep, false)
@@ -456,7 +456,7 @@ func (p *pool) journalSlots() int {
 // once per sealed segment, so that zeroing is spread out just as it is without repacking.
 func (p *pool) needsMoreSlots() bool {
 	slots, _ := p.slotFiles()
-	return slots < p.journalSlots() && p.hasRepacked.Load() && p.mayGrow.Swap(false)
+	return slots < p.journalSlots() && p.isBusy.Load() && p.mayGrow.Swap(false)
 }
 
 // slotFiles returns the number of segment files and the next slot number.
@@ -477,14 +477,14 @@ func (p *pool) canReserveForRepacking() bool {
 	return p.maxBytes/p.size >= 2*minJournalSlots
 }
 
-// isOverdrawn reports whether the files exceed maxBytes.
-func (p *pool) isOverdrawn() bool {
+// exceedsMaxBytes reports whether the files exceed maxBytes.
+func (p *pool) exceedsMaxBytes() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.total > p.maxBytes
 }
 
-// exceedsLimit is like isOverdrawn, but allows for extraBytes.
+// exceedsLimit is like exceedsMaxBytes, but allows for extraBytes.
 func (p *pool) exceedsLimit() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

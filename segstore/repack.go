@@ -59,8 +59,8 @@ type repackedJournal interface {
 	repackableFrom(lane uint8, id uint64, isUrgent bool) *segmentInfo
 	liveParts(seg *segmentInfo) []segmentPart
 	isNeeded(seg *segmentInfo) bool
-	markPacked(seg *segmentInfo, fresh bool)
-	makeSpace() bool
+	markPacked(seg *segmentInfo, isNewCopy bool)
+	deleteUnusedFiles() bool
 
 	Logs() []*Log
 	SaveState() error
@@ -334,7 +334,7 @@ func (r *repacker) planSegment(ctx context.Context, seg *segmentInfo, isUrgent b
 	state.estimate(parts, isUrgent)
 	// planFor selects the parts that the rule does not allow dropping, and reports whether they fit in the
 	// given fraction of the segment.
-	planFor := func(rule dropRule, fraction float64) bool {
+	planFor := func(rule deleteRule, fraction float64) bool {
 		plan = segmentPlan{seg: seg}
 		for _, part := range parts {
 			if part.log.needs(part.next, rule) {
@@ -345,11 +345,11 @@ func (r *repacker) planSegment(ctx context.Context, seg *segmentInfo, isUrgent b
 		return len(plan.parts) > 0 && float64(plan.bytes) <= fraction*float64(seg.size)
 	}
 	switch {
-	case !isUrgent && planFor(keepAll, cheapFraction):
-	case !isUrgent && isWasteful && planFor(keepAll, urgentFraction):
-	case planFor(releasedBelow, sparseFraction):
-	case planFor(mayDrop, sparseFraction):
-	case isUrgent && planFor(mayDrop, urgentFraction):
+	case !isUrgent && planFor(allowNothing, cheapFraction):
+	case !isUrgent && isWasteful && planFor(allowNothing, urgentFraction):
+	case planFor(allowReleased, sparseFraction):
+	case planFor(allowDroppable, sparseFraction):
+	case isUrgent && planFor(allowDroppable, urgentFraction):
 	default:
 		state.skipUntil = now + replanDelay
 		state.readRetry = 0
@@ -363,8 +363,6 @@ func (r *repacker) planSegment(ctx context.Context, seg *segmentInfo, isUrgent b
 	state.readRetry = 0
 	return plan, true
 }
-
-func keepAll(*Log, metadata.StreamConfig, int64) bool { return false }
 
 // unpackedParts returns the live parts of a segment that have no reliable copy. Packs written before the
 // store was opened are verified first, which makes them reliable.

@@ -325,7 +325,7 @@ func (s *Store) maintain() {
 	for s.repacker.repack(ctx) {
 	}
 	s.findSurplus()
-	s.retain()
+	s.applyRetention()
 	s.reopenLanes()
 	s.pool.removeFreedPacks()
 	s.trimJournal(ctx)

@@ -804,7 +804,7 @@ func TestExpiredPackWaitsForStartOffset(t *testing.T) {
 	b.settle()
 	b.first().Release(b.first().packs.end)
 	b.clock.advance(metadata.DefaultStreamConfig("a").RetentionTime)
-	if b.retain(); b.first().StartOffset() == 0 {
+	if b.applyRetention(); b.first().StartOffset() == 0 {
 		t.Fatal("nothing has expired")
 	}
 	b.pool.removeFreedPacks()

@@ -300,7 +300,7 @@ func TestReset(t *testing.T) {
 		t.Errorf("%d records truncated, %d dropped; want 31 and 0", g.Truncated(), g.Dropped())
 	}
 	// Segments with truncated records are freed without Release.
-	for s.freeFirst(s.lanes[1], releasedBelow) {
+	for s.freeOldestIn(s.lanes[1], allowReleased) {
 	}
 	check()
 	add(6, 7, "f")
@@ -324,7 +324,7 @@ func TestFreeTruncatedSegment(t *testing.T) {
 		mustAppend(t, g, fmt.Sprintf("new%9000d", 1))
 	}
 	g.Release(2)
-	for s.freeFirst(s.lanes[1], releasedBelow) {
+	for s.freeOldestIn(s.lanes[1], allowReleased) {
 	}
 	if g.StartOffset() != 2 || g.Dropped() != 0 {
 		t.Fatalf("the log starts at %d, %d dropped; want 2 and 0", g.StartOffset(), g.Dropped())
@@ -438,7 +438,7 @@ func TestTruncationStaysWithTruncatedRecords(t *testing.T) {
 	add(2, 9, "filler")
 	add(0, 9, "new")
 	log(2).Release(14)
-	for s.freeFirst(s.lanes[1], releasedBelow) {
+	for s.freeOldestIn(s.lanes[1], allowReleased) {
 	}
 	if cut == pinned {
 		t.Fatal("the truncation is in the same segment as the truncated records")
@@ -476,7 +476,7 @@ func TestEpochBeforeTheStart(t *testing.T) {
 	}
 	g.Release(g.EndOffset())
 	start := int64(0)
-	if s.freeFirst(s.lanes[1], releasedBelow) {
+	if s.freeOldestIn(s.lanes[1], allowReleased) {
 		start = g.StartOffset()
 	}
 	if start == 0 {

@@ -1,10 +1,7 @@
 package segstore
 
 import (
-	"context"
 	"errors"
-	"math"
-	"time"
 
 	"cistern/gossip/metadata"
 )
@@ -56,11 +53,11 @@ func (s *Store) localSlots() int {
 
 // minLocalSlots returns the number of slots needed to keep writing local records indefinitely: one
 // backlog-free segment per lane, one slot for the next segment, and one for the tables' packed files.
-func (s *Store) minLocalSlots() int { return max(s.usedLanes(), 1) + 2 }
+func (s *Store) minLocalSlots() int { return s.usedLanes() + 2 }
 
 // workingSlots returns the minimum number of slots needed to pass any backlog through the store: the reserved
 // slots, one per lane, and one for the next segment.
-func (s *Store) workingSlots() int { return s.reservedSlots() + max(s.usedLanes(), 1) + 1 }
+func (s *Store) workingSlots() int { return s.reservedSlots() + s.usedLanes() + 1 }
 
 // spareSlots returns the number of slots to create in advance. This includes the minimum local reserve,
 // because space that is merely free could be taken by other files.
@@ -79,7 +76,7 @@ func (s *Store) extendLimit() bool {
 	if s.localSlots() == 0 {
 		return s.pool.setLimit(0, 0)
 	}
-	others := s.pinnedBytes() + int64(s.reservedSlots()+s.minLocalSlots())*s.cfg.SegmentBytes
+	others := s.neededBacklogBytes() + int64(s.reservedSlots()+s.minLocalSlots())*s.cfg.SegmentBytes
 	records, files := s.tableBytes()
 	// Only the tables' own records raise the limit, not the local records interleaved with them. When a table
 	// is compacted, however, the limit has to cover its segments until they are repacked, which itself needs
@@ -119,17 +116,17 @@ func (s *Store) tableBytes() (records, files int64) {
 	return min(records, files), files // superseded values count as records until they are freed
 }
 
-// pinnedBytes returns the size of the sealed segments and packs that hold a backlog that may not be dropped.
-func (s *Store) pinnedBytes() (bytes int64) {
+// neededBacklogBytes returns the size of the sealed segments and packs that hold a backlog that may not be dropped.
+func (s *Store) neededBacklogBytes() (bytes int64) {
 	for _, l := range s.Logs() {
 		for _, p := range l.packsIn(allOffsets) {
-			if !l.local.Load() && l.needs(p.offsets.next, mayDrop) {
+			if !l.local.Load() && l.needs(p.offsets.next, allowDroppable) {
 				bytes += p.diskBytes()
 			}
 		}
 	}
-	for lane := range uint8(len(s.lanes)) {
-		for seg := s.segments.from(lane, 0); seg != nil && seg.sealed.Load(); seg = s.segments.from(lane, seg.id+1) {
+	for _, ln := range s.lanes {
+		for seg := range s.segments.sealed(ln.index) {
 			if !s.isNeeded(seg) {
 				continue
 			}
@@ -168,47 +165,4 @@ func (ln *lane) setFull(class spaceClass, err error) {
 	} else {
 		ln.full[forLocal].Store(false)
 	}
-}
-
-// findRecordSpace frees enough space for records to use the given number of slots, or returns ErrFull.
-func (s *Store) findRecordSpace(ln *lane, slots int, class spaceClass) error {
-	keep := 0
-	if class == forBacklog {
-		keep = s.localSlots() + s.pool.extraSlots()
-	}
-	now := s.clock.Mono()
-	if s.pool.freeSlots() < s.reservedSlots()+slots+keep {
-		if ln.isFullFor(class) && now-time.Duration(s.reclaimLast.Load()) < fullRetry {
-			return ErrFull
-		}
-		s.reclaimLast.Store(int64(now))
-	}
-	if keep > 0 && !s.repackUntilFreeable(ln, slots+keep) {
-		return ErrFull
-	}
-	return s.findSpace(ln, s.reservedSlots()+slots, class)
-}
-
-// repackUntilFreeable reports whether the given number of slots could be freed, repacking first if necessary.
-// It only frees data that has a copy in packs, since subscribers may still need the records in the local
-// reserve.
-func (s *Store) repackUntilFreeable(ln *lane, slots int) bool {
-	for !s.canFree(slots) {
-		// Repacking uses the space of the reserved slots, which its last pass may have consumed.
-		hasProgress := s.findSpace(ln, s.reservedSlots(), forBacklog) == nil && s.repacker.repackForSpace()
-		for s.freeOldest(0, keepAll) || s.freeReplacedPacks(math.MaxInt64) {
-			hasProgress = true
-		}
-		if !hasProgress {
-			return s.canFree(slots) // another lane or Run may have freed space in the meantime
-		}
-	}
-	return true
-}
-
-// canFree reports whether this many more slots would be available to records if everything droppable were
-// dropped.
-func (s *Store) canFree(slots int) bool {
-	missing := int64(slots+s.reservedSlots()-s.pool.freeSlotsOnDisk()) * s.cfg.SegmentBytes
-	return missing <= 0 || s.droppableBytes(context.Background(), missing) >= missing
 }

@@ -196,7 +196,7 @@ func TestLargeTableIsCompacted(t *testing.T) {
 		}
 		if n%150 == 149 {
 			r.table().Release(r.table().EndOffset() - 30)
-			for r.freeOldest(0, releasedBelow) {
+			for r.freeOldest(0, allowReleased) {
 			}
 			r.reopenLanes()
 			r.trimJournal(t.Context()) // before the repacker runs

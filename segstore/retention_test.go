@@ -20,7 +20,7 @@ func TestRewindDuringRetentionIsNoDrop(t *testing.T) {
 	}
 	g.Release(g.EndOffset())
 	g.BeforeFree(func() { g.SetCursor(0) })
-	s.retain()
+	s.applyRetention()
 	if g.StartOffset() == 0 || g.Dropped() > 0 {
 		t.Errorf("got the log start %d and %d dropped records, want a later start and none", g.StartOffset(), g.Dropped())
 	}

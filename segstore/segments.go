@@ -2,6 +2,7 @@ package segstore
 
 import (
 	"cmp"
+	"iter"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -42,12 +43,12 @@ type segmentInfo struct {
 	age     int64 // store age, in ms
 	sealed  atomic.Bool
 
-	neededBy atomic.Pointer[recordRange] // see isNeeded; nil if unknown
+	neededBy atomic.Pointer[neededRecords] // see isNeeded; nil if unknown
 
 	// Guarded by Store.reclaimMu; see markPacked.
 	packedLogs  []uint32      // logs whose records in this segment have been repacked
 	packedAt    time.Duration // Clock.Mono time when the last of them was added
-	isAllPacked bool          // the records of all other logs have expired
+	isRedundant bool          // each of its records has expired or has a copy in a pack
 
 	hasNewlyExpired bool        // reviewExpired is due; guarded by Store.reclaimMu
 	isWasteful      atomic.Bool // see reviewExpired
@@ -95,6 +96,16 @@ func (t *segmentTable) from(lane uint8, id uint64) *segmentInfo {
 		return nil
 	}
 	return t.byID[ids[i]]
+}
+
+// sealed iterates over the lane's sealed segments, oldest first. The caller may free segments along the way.
+func (t *segmentTable) sealed(lane uint8) iter.Seq[*segmentInfo] {
+	return func(yield func(*segmentInfo) bool) {
+		seg := t.from(lane, 0)
+		for seg != nil && seg.sealed.Load() && yield(seg) {
+			seg = t.from(lane, seg.id+1)
+		}
+	}
 }
 
 // before returns the live segment before seg in its lane, or nil if seg is the oldest.

@@ -47,7 +47,7 @@ func TestAvailableBytes(t *testing.T) {
 			prepare(s, log(0), log(1))
 			for s.repacker.repackForSpace() { // as background repacking would within minutes, so the rare records pin no segment
 			}
-			s.retain()
+			s.applyRetention()
 			space := s.AvailableBytes(t.Context(), math.MaxInt64)
 			if written := write(log(2), math.MaxInt); written > space*11/10 || written < space*9/10 {
 				t.Errorf("%d bytes were reported available, but %d were written", space, written)

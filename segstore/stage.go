@@ -180,7 +180,7 @@ func (ln *lane) reserve(need int, class spaceClass) error {
 			return nil
 		}
 	}
-	if fresh := ln.file != nil && ln.pos == 0; !fresh {
+	if !ln.hasFreshSegment() {
 		if err := ln.roll(class); err != nil {
 			return err
 		}

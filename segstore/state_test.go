@@ -171,7 +171,7 @@ func TestIdleStoreWritesNothing(t *testing.T) {
 	for range 3 { // as in Run
 		s.pool.refill(t.Context(), s.spareSlots())
 		await.NoError(t, s.findLosses())
-		s.retain()
+		s.applyRetention()
 		s.reopenLanes()
 		s.removeFreedPacks()
 		s.updateManifest()
@@ -272,7 +272,7 @@ func TestLogStartWaitsForCheckpoint(t *testing.T) {
 	s.pool.refill(t.Context(), s.spareSlots()) // without a spare slot, a commit gets extra pages for state entries
 	g.BeforeFree(func() { s.State().Put(key, make([]byte, 2000)) })
 	g.Release(g.EndOffset())
-	s.retain()
+	s.applyRetention()
 	for _, step := range []struct {
 		size    int
 		durable bool

@@ -126,12 +126,12 @@ type Store struct {
 	refs    map[uint32]*Log // by number
 	nextRef uint32
 
-	reclaimMu   sync.Mutex   // held while freeing segments and packs
-	reclaimLast atomic.Int64 // Clock.Mono time of the last search for space
+	reclaimMu  sync.Mutex   // held while freeing segments and packs
+	searchedAt atomic.Int64 // Clock.Mono time of the last search for space
 
 	beforeFree []func(*Log, int64) // see BeforeFree; guarded by reclaimMu
 
-	repackedAge atomic.Int64  // store age of the newest segment that was written since Open and freed by routine repacking
+	rotatedAge  atomic.Int64  // store age of the newest segment that counts as rotation; see trackRotation
 	noSurplusAt time.Duration // Clock.Mono time when findSurplus last found none; used only by Run
 
 	reclaim         chan struct{} // wakes Run to look for segments to free
@@ -271,8 +271,8 @@ func (s *Store) Run(ctx context.Context) error {
 			s.log.Warn("the search for lost records failed and will be retried", "error", err)
 		}
 		failing = err != nil
-		s.findSurplus() // before retain, when the fewest slots are unused
-		s.retain()
+		s.findSurplus() // before applyRetention, when the fewest slots are unused
+		s.applyRetention()
 		s.reopenLanes()
 		s.pool.removeFreedPacks()
 		select {
@@ -328,12 +328,10 @@ func (s *Store) isClosing() bool { return s.closing.Load() }
 func (s *Store) stateLane() *lane {
 	best := s.lanes[defaultStateLane]
 	for _, ln := range s.lanes {
-		works := !ln.failed.Load()
-		used := ln.firstNeeded.Load() > 0
-		if !works || !used {
+		if ln.failed.Load() || !ln.isUsed() {
 			continue
 		}
-		if best.firstNeeded.Load() == 0 || best.failed.Load() {
+		if best.failed.Load() || !best.isUsed() {
 			best = ln
 		}
 	}

@@ -125,7 +125,7 @@ func (tt *timesTest) run() {
 		case 0:
 			tt.reopen()
 		case 1:
-			tt.store.retain()
+			tt.store.applyRetention()
 		case 2: // as if there were more segments
 			g.mu.Lock()
 			g.thinExtents()
