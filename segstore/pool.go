@@ -173,12 +173,22 @@ func (p *pool) pop(keep int) (uint32, bool) {
 	return slot, true
 }
 
-// free adds a slot that becomes usable once the expiry of its segment is durable.
-func (p *pool) free(slot uint32) {
+// free takes back the slot of a segment whose file has the given size. The file stays untouched until the expiry of
+// the segment is durable.
+func (p *pool) free(slot uint32, size int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.freed++
-	p.pending = append(p.pending, pendingFree{slot, p.freed})
+	if size == p.size {
+		p.pending = append(p.pending, pendingFree{slot, p.freed})
+		return
+	}
+	// The segment size has changed, so the file can't be reused. Until it is removed, it counts as a freed pack.
+	p.slots--
+	p.packs++
+	p.packBytes += size
+	p.freedBytes += size
+	p.freedPacks = append(p.freedPacks, freedPack{slotFile(slot), size, p.freed, func() {}})
 }
 
 // mark returns a value to pass to makeSpare, and whether doing so would make any slots spare. Call makeSpare
@@ -311,7 +321,7 @@ func (p *pool) forgetID(slot uint32) {
 	delete(p.idsAtOpen, slot)
 }
 
-// discard permanently removes a slot's file.
+// discard removes the file of a slot that Open has found unused.
 func (p *pool) discard(slot uint32, size int64) {
 	if err := p.fs.Remove(p.path(slot)); err != nil {
 		return // the file remains, and counts toward the total, until the next Open

@@ -401,12 +401,7 @@ func (s *Store) freeSegment(seg *segmentInfo, rule deleteRule) bool {
 	s.segments.remove(seg)
 	s.indexes.drop(seg.id)
 	s.files.forget(slotFile(seg.slot))
-	if seg.size != s.cfg.SegmentBytes {
-		// The file was created with a different segment size, so don't reuse it.
-		s.pool.discard(seg.slot, seg.size)
-		return true
-	}
-	s.pool.free(seg.slot)
+	s.pool.free(seg.slot, seg.size)
 	return true
 }
 
