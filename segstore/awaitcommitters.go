@@ -10,12 +10,11 @@ import (
 // watchdog can call it frequently. If a flush hangs, it blocks until ctx is done and returns the context's
 // cause. It returns [ErrClosed] if the store is closed.
 func (s *Store) AwaitCommitters(ctx context.Context) error {
+	if s.closing.Load() {
+		return ErrClosed
+	}
 	for _, ln := range s.lanes {
-		ended := make(chan struct{})
-		if !ln.submit(&Group{Done: func(*Group) { close(ended) }}) {
-			return ErrClosed
-		}
-		if chans.Await(ctx, ended) != nil {
+		if chans.Await(ctx, ln.submitAndNotify(&Group{})) != nil {
 			return context.Cause(ctx)
 		}
 	}

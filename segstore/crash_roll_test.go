@@ -82,7 +82,7 @@ func (r *tornRoll) lose(path string, from, to int64) {
 func (r *tornRoll) restore(before *vfstest.PowerCut, path string, from, to int64) {
 	r.t.Helper()
 	old := make([]byte, to-from)
-	err := readSlot(before, path, func(f vfs.File, _ int64) error {
+	err := withFile(before, path, func(f vfs.File, _ int64) error {
 		_, err := f.ReadAt(old, from)
 		return err
 	})

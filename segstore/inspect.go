@@ -225,7 +225,7 @@ func (in *Inspector) Packs() (out []PackSummary) {
 // an error that names its offsets. err is the error from fn, or the reason the file cannot be read at all:
 // [packed.ErrDamaged] or a file system error.
 func WalkPack(path string, fn func(packed.Block, []byte) error) (h packed.Header, damage []error, err error) {
-	err = readSlot(vfs.OS, path, func(f vfs.File, size int64) error {
+	err = withFile(vfs.OS, path, func(f vfs.File, size int64) error {
 		if h, err = packed.ReadHeader(f, size); err != nil {
 			return err
 		}

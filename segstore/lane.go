@@ -15,6 +15,30 @@ import (
 	"cistern/segstore/vfs"
 )
 
+// This file implements the write path. A lane is the journal of one priority class. A sync is slow even if it has little
+// to write, so the lane writes all that has been queued since the last one as a single commit, for all of its logs.
+//
+// # The path of an entry
+//
+//  1. Submit queues a Group of entries, and wakes the lane's goroutine (run). That may wait briefly for more groups
+//     (delay.go), and then takes the whole queue.
+//  2. Each entry is staged (stage.go): it is checked, gets its offset, and is encoded into the open commit, a buffer in
+//     memory. If the active segment is full, the commit so far is flushed and the lane rolls to a new segment (roll.go).
+//     That may mean finding space first (space.go). Rejecting an entry does not affect the others, except that
+//     ErrFull also rejects the later ones of its space class.
+//  3. flush fills the last page with changed state entries, and writes and syncs the commit. Followers may fetch its
+//     batches meanwhile, so that their syncs overlap with this one.
+//  4. The logs' end offsets advance (publish.go), and each group's Done is called.
+//
+// A commit is written only after the previous one is synced. Open relies on that to tell a power failure, which can tear
+// only the last commit, from a disk that has lost data.
+//
+// # When a write fails
+//
+// After a failed write or sync, it is unknown what the device holds, and a second sync could succeed even though the
+// data was lost. So the commit is not retried. Its entries fail and are taken out of their logs (undo), and the lane
+// rejects everything (markFailed) until Run has read the active segment back and started a new one (repair).
+
 // Entry is a single operation on a log: an append of one batch, a truncation or a reset.
 type Entry struct {
 	Log   *Log
@@ -61,9 +85,9 @@ type Group struct {
 }
 
 // lane is one journal: a chain of segments and the goroutine that writes them. It is shared by submitters,
-// that goroutine, Store.Run and readers. The lock order is writeMu, then activeMu. No other lock may be
-// acquired while holding queueMu. Open initializes the lane before starting the goroutine, so the methods in
-// recover.go need no locking.
+// that goroutine, Store.Run and readers. It has three locks, so that neither submitters (queueMu) nor readers
+// (activeMu) wait for a sync. The lock order is writeMu, then activeMu. No other lock may be acquired while holding
+// queueMu. Open initializes the lane before starting the goroutine, so the methods in recover.go need no locking.
 type lane struct {
 	store   *Store
 	index   uint8
@@ -120,15 +144,12 @@ type lane struct {
 // stagedEntry is an entry that has been added to the open commit but not yet synced.
 type stagedEntry struct {
 	entry     *Entry
-	next      int64
+	next      int64 // the log's end offset after the entry
 	epoch     int32
 	times     segment.Times
-	pos       int64
+	pos       int64 // of its frame in the segment
 	frameSize int
 }
-
-// maxRetainedEncoderBytes is the size of the largest buffer that a lane retains between commits.
-const maxRetainedEncoderBytes = 2 << 20
 
 func newLane(s *Store, index uint8) *lane {
 	return &lane{store: s, index: index, signal: make(chan struct{}, 1), done: make(chan struct{}), activeIndex: segment.Index{}}
@@ -141,27 +162,49 @@ func (ln *lane) isUsed() bool { return ln.firstNeeded.Load() > 0 }
 // must be held.
 func (ln *lane) hasFreshSegment() bool { return ln.file != nil && ln.pos == 0 }
 
+// ---- Submitting ----
+
 // Submit queues a group on its lane. All entries must belong to the same lane. Submit never blocks, so
 // callers must limit how much they submit. Errors are reported in each entry's Err; see [Store.Commit].
-func (s *Store) Submit(g *Group) {
-	if !g.Entries[0].Log.lane.submit(g) {
-		fail(g, ErrClosed)
-		g.Done(g)
+func (s *Store) Submit(g *Group) { g.Entries[0].Log.lane.submit(g) }
+
+// Commit submits entries for one lane, waits until they are on disk, and returns them along with the first
+// error.
+//
+// Any entry can fail with [ErrClosed], [ErrFull], [ErrFailed] or the error from its Admit. An append can
+// also fail with [ErrTooLarge], [ErrWrongOffset], [ErrWrongEpoch], [ErrEpochSpent] or [batch.ErrMalformed],
+// and a truncation or reset with [ErrOffsetOutOfRange]. Other errors come from the file system.
+func (s *Store) Commit(entries ...Entry) ([]Entry, error) {
+	<-entries[0].Log.lane.submitAndNotify(&Group{Entries: entries})
+	for i := range entries {
+		if entries[i].Err != nil {
+			return entries, entries[i].Err
+		}
 	}
+	return entries, nil
 }
 
 // Barrier returns a channel that is closed once everything that has been submitted for the log is on disk or has failed.
 // It writes nothing itself.
-func (l *Log) Barrier() <-chan struct{} {
+func (l *Log) Barrier() <-chan struct{} { return l.lane.submitAndNotify(&Group{}) }
+
+// save makes a state change durable with the next commit. The caller must not hold any lock.
+func (ln *lane) save(c *change) error {
+	<-ln.submitAndNotify(&Group{change: c})
+	return c.err
+}
+
+// submitAndNotify is like submit, but returns a channel that is closed when the group is done. It sets g.Done.
+func (ln *lane) submitAndNotify(g *Group) <-chan struct{} {
 	done := make(chan struct{})
-	if !l.lane.submit(&Group{Done: func(*Group) { close(done) }}) {
-		close(done)
-	}
+	g.Done = func(*Group) { close(done) }
+	ln.submit(g)
 	return done
 }
 
-// submit queues a group, or returns false if the lane has stopped. It acquires ln.queueMu.
-func (ln *lane) submit(g *Group) bool {
+// submit queues a group. If the lane has stopped, it fails the group with ErrClosed and calls Done itself. It acquires
+// ln.queueMu.
+func (ln *lane) submit(g *Group) {
 	ln.queueMu.Lock()
 	stopped := ln.stopped
 	if !stopped {
@@ -173,50 +216,29 @@ func (ln *lane) submit(g *Group) bool {
 	ln.queueMu.Unlock()
 	switch {
 	case stopped:
-		return false
+		g.fail(ErrClosed)
 	case g.Delay > 0:
-		time.AfterFunc(g.Delay, ln.wake)
+		time.AfterFunc(g.Delay, ln.wake) // an earlier commit takes the group along
 	default:
 		ln.wake()
 	}
-	return true
+}
+
+// fail completes a group that was never queued.
+func (g *Group) fail(err error) {
+	for i := range g.Entries {
+		g.Entries[i].Err = err
+	}
+	if g.change != nil {
+		g.change.err = err
+	}
+	g.Done(g)
 }
 
 // wake wakes the lane's goroutine.
 func (ln *lane) wake() { chans.Wake(ln.signal) }
 
-// isDue reports whether a queued group's delay has expired or the lane is stopping. It acquires ln.queueMu.
-func (ln *lane) isDue() bool {
-	ln.queueMu.Lock()
-	defer ln.queueMu.Unlock()
-	now := time.Now()
-	return ln.stopped || slices.ContainsFunc(ln.queue, func(g *Group) bool { return !g.due.After(now) })
-}
-
-// Commit submits entries for one lane, waits until they are on disk, and returns them along with the first
-// error.
-//
-// Any entry can fail with [ErrClosed], [ErrFull], [ErrFailed] or the error from its Admit. An append can
-// also fail with [ErrTooLarge], [ErrWrongOffset], [ErrWrongEpoch], [ErrEpochSpent] or [batch.ErrMalformed],
-// and a truncation or reset with [ErrOffsetOutOfRange]. Other errors come from the file system.
-func (s *Store) Commit(entries ...Entry) ([]Entry, error) {
-	done := make(chan struct{})
-	g := &Group{Entries: entries, Done: func(*Group) { close(done) }}
-	s.Submit(g)
-	<-done
-	for i := range entries {
-		if entries[i].Err != nil {
-			return entries, entries[i].Err
-		}
-	}
-	return entries, nil
-}
-
-func fail(g *Group, err error) {
-	for i := range g.Entries {
-		g.Entries[i].Err = err
-	}
-}
+// ---- The lane's goroutine ----
 
 // run is the lane's goroutine. It repeatedly commits all queued groups together until stop is called.
 func (ln *lane) run() {
@@ -225,9 +247,10 @@ func (ln *lane) run() {
 	defer timer.Stop()
 	for range ln.signal {
 		if !ln.isDue() {
-			continue
+			continue // each delayed group has a timer that signals again
 		}
 		ln.awaitGroups(timer)
+		// Reading both under one lock ensures that no group is left in the queue when the goroutine exits.
 		ln.queueMu.Lock()
 		groups := ln.queue
 		stopped := ln.stopped
@@ -242,6 +265,14 @@ func (ln *lane) run() {
 	}
 }
 
+// isDue reports whether a queued group's delay has expired or the lane is stopping. It acquires ln.queueMu.
+func (ln *lane) isDue() bool {
+	ln.queueMu.Lock()
+	defer ln.queueMu.Unlock()
+	now := time.Now()
+	return ln.stopped || slices.ContainsFunc(ln.queue, func(g *Group) bool { return !g.due.After(now) })
+}
+
 // commitAll commits groups, calls their Done functions with no lock held, and updates the group commit delay.
 func (ln *lane) commitAll(groups []*Group) {
 	began := time.Now()
@@ -250,7 +281,7 @@ func (ln *lane) commitAll(groups []*Group) {
 	for _, g := range groups {
 		g.Done(g)
 	}
-	if several {
+	if several { // a single source has nobody to wait for; see CommitDelay
 		now := time.Now()
 		queued, _ := ln.queued()
 		ln.delay.Ended(len(groups)+queued, now.Sub(began), now)
@@ -267,21 +298,18 @@ func (ln *lane) stop() {
 	<-ln.done
 }
 
-// save makes a state change durable with the next commit. The caller must not hold any lock.
-func (ln *lane) save(c *change) error {
-	done := make(chan struct{})
-	if !ln.submit(&Group{change: c, Done: func(*Group) { close(done) }}) {
-		return ErrClosed
-	}
-	<-done
-	return c.err
-}
+// ---- Committing ----
+
+// maxRetainedEncoderBytes is the size of the largest buffer that a lane retains between commits.
+const maxRetainedEncoderBytes = 2 << 20
 
 // commit writes groups in as few commits as possible. It acquires ln.writeMu.
 func (ln *lane) commit(groups []*Group) {
 	ln.writeMu.Lock()
 	defer ln.writeMu.Unlock()
-	var rejected [forState]error // by space class; after ErrFull, later entries are rejected too, to preserve each log's order
+	// After ErrFull, the later entries of that space class are rejected too. A smaller batch might still fit, and would
+	// overtake the rejected one in its log.
+	var rejected [forState]error
 	for _, g := range groups {
 		if g.change != nil {
 			ln.stageChange(g.change)
@@ -289,7 +317,8 @@ func (ln *lane) commit(groups []*Group) {
 		for i := range g.Entries {
 			e := &g.Entries[i]
 			class := e.Log.spaceClass()
-			if e.Err = rejected[class]; e.Err == nil {
+			e.Err = rejected[class]
+			if e.Err == nil {
 				e.Err = ln.stageOrAwaitSlot(e)
 			}
 			if errors.Is(e.Err, ErrFull) {
@@ -298,6 +327,7 @@ func (ln *lane) commit(groups []*Group) {
 		}
 	}
 	ln.flush()
+	// One burst must not pin a large buffer. But if begun is set, it may hold the snapshot of a fresh segment.
 	if ln.enc.Cap() > maxRetainedEncoderBytes && !ln.begun {
 		ln.enc = segment.Encoder{}
 	}
@@ -313,13 +343,39 @@ func (ln *lane) stageOrAwaitSlot(e *Entry) error {
 		if err := ln.stage(e); !errors.Is(err, errSlotsPending) {
 			return err
 		}
+		// Unlocking is safe: stage has flushed the open commit before it asked for a slot.
 		ln.writeMu.Unlock()
 		ln.store.listLiveInAnyLane()
 		ln.writeMu.Lock()
-		if pool.needsLiveList() && pool.durableMark() == listed {
+		if pool.needsLiveList() && pool.durableMark() == listed { // no lane has written a list, so trying again would not help
 			ln.setFull(e.Log.spaceClass(), ErrFull)
 			return ErrFull
 		}
+	}
+}
+
+// commitChanges commits state changes on the caller's goroutine, bypassing the queue, and returns the first error. It
+// also works before the lane's goroutine has started and after it has exited. ln.writeMu must be held.
+func (ln *lane) commitChanges(changes ...*change) error {
+	for _, c := range changes {
+		ln.stageChange(c)
+	}
+	ln.flush()
+	for _, c := range changes {
+		if c.err != nil {
+			return c.err
+		}
+	}
+	return nil
+}
+
+// stageChange adds a state change to the open commit. State entries may use space that is off limits to
+// records, because drain cursors must be saved before segments can be freed. ln.writeMu must be held.
+func (ln *lane) stageChange(c *change) {
+	c.err = ln.reserve(c.size(), forState)
+	if c.err == nil {
+		c.appendTo(&ln.enc)
+		ln.changes = append(ln.changes, c)
 	}
 }
 
@@ -330,7 +386,7 @@ func (ln *lane) flush() {
 		return
 	}
 	var stateKeys []string
-	flushed := make(chan struct{})
+	flushed := make(chan struct{}) // paced readers wait for it, to leave the disk to the commit
 	ln.flushDone.Store(&flushed)
 	err := ln.flushes.Measure(func() (err error) {
 		stateKeys, err = ln.write()
@@ -340,7 +396,7 @@ func (ln *lane) flush() {
 	close(flushed)
 	ln.begun = false
 	if err != nil {
-		ln.store.state.setDirty(stateKeys)
+		ln.store.state.setDirty(stateKeys) // a later commit has to write them again
 		ln.markFailed(err)
 		ln.undo()
 	} else {
@@ -350,12 +406,13 @@ func (ln *lane) flush() {
 		p.entry.Log.open = openNone
 	}
 	for _, c := range ln.changes {
-		if c.err = ln.failure; c.err == nil {
+		c.err = ln.failure
+		if c.err == nil {
 			ln.store.state.saved(c)
 		}
 	}
 	ln.changes = nil
-	clear(ln.staged)
+	clear(ln.staged) // the slice is reused, and must not keep the callers' batches in memory
 	ln.staged = ln.staged[:0]
 	clear(ln.shared)
 	ln.shared = ln.shared[:0]
@@ -364,12 +421,13 @@ func (ln *lane) flush() {
 // write writes and syncs the open commit and returns the keys of the state entries it included. ln.writeMu
 // must be held.
 func (ln *lane) write() (stateKeys []string, err error) {
-	ln.recordEpochs()
+	ln.recordEpochs() // before followers can fetch the batches, since their next requests are checked against the epochs
 	stateKeys, mark := ln.appendState()
 	data := ln.enc.Finish(ln.seq, ln.store.clock.age(), ln.store.clock.Wall().UnixMilli())
 	ln.shareWithFollowers(data)
 	if ln.pos == 0 {
-		// Erase the footer left by the slot's previous segment.
+		// Erase the footer left by the slot's previous segment. Open goes by the footer, and would take the slot for
+		// that segment.
 		if _, err := ln.file.WriteAt(zeroPage, int64(ln.header.SizeBytes)-segment.PageSize); err != nil {
 			return stateKeys, err
 		}
@@ -381,7 +439,9 @@ func (ln *lane) write() (stateKeys []string, err error) {
 	if err := ln.file.Sync(); err != nil {
 		return stateKeys, err
 	}
-	ln.store.pool.makeSpare(mark)
+
+	// The commit is durable. Nothing above has advanced pos or seq, so a failed commit leaves no gap in the sequence.
+	ln.store.pool.makeSpare(mark) // if it had a list of live segments, the slots that it omits may be overwritten
 	ln.store.stats.committed(len(data), len(ln.staged))
 	ln.store.stats.committedAt.Store(ln.store.clock.age())
 	if ln.pos == 0 {
@@ -397,7 +457,8 @@ func (ln *lane) write() (stateKeys []string, err error) {
 
 var zeroPage = make([]byte, segment.PageSize)
 
-// register adds the segment to the store once its first commit is on disk. ln.writeMu must be held.
+// register adds the segment to the store once its first commit is on disk. Before that, its snapshot could still be
+// lost, so it neither makes freed slots usable nor replaces an older snapshot. ln.writeMu must be held.
 func (ln *lane) register() {
 	seg := &segmentInfo{id: ln.header.ID, slot: ln.slot, lane: ln.index, firstSeq: ln.header.FirstSeq, size: int64(ln.header.SizeBytes)}
 	ln.activeMu.Lock()
@@ -406,36 +467,12 @@ func (ln *lane) register() {
 	ln.activeMu.Unlock()
 	ln.store.segments.add(seg)
 	ln.store.pool.makeSpare(ln.snapMark)
-	ln.store.manifestDue.Store(true)
+	ln.store.manifestDue.Store(true) // so that Open can tell if the disk loses the whole segment
 	ln.addPart(ln.snapPart)
 	ln.batches = 0
 }
 
-// stageChange adds a state change to the open commit. State entries may use space that is off limits to
-// records, because drain cursors must be saved before segments can be freed. ln.writeMu must be held.
-func (ln *lane) stageChange(c *change) {
-	if c.err = ln.reserve(c.size(), forState); c.err == nil {
-		c.appendTo(&ln.enc)
-		ln.changes = append(ln.changes, c)
-	}
-}
-
-// commitChanges commits state changes and returns the first error. ln.writeMu must be held.
-func (ln *lane) commitChanges(changes ...*change) error {
-	for _, c := range changes {
-		ln.stageChange(c)
-	}
-	ln.flush()
-	for _, c := range changes {
-		if c.err != nil {
-			return c.err
-		}
-	}
-	return nil
-}
-
-// markFailed puts the lane into the failed state after a write or sync error. At that point the contents of the
-// device are unknown, and a later sync could succeed even though data was lost. ln.writeMu must be held.
+// markFailed puts the lane into the failed state after a write or sync error. ln.writeMu must be held.
 func (ln *lane) markFailed(cause error) {
 	ln.failure = fmt.Errorf("%w: %w", ErrFailed, cause)
 	reason := fmt.Sprintf("%s: %v", slotName(ln.slot), cause)
@@ -445,8 +482,13 @@ func (ln *lane) markFailed(cause error) {
 	ln.store.stats.failures.Add(1)
 	ln.store.log.Error("journal failed: nothing is acknowledged until its tail has been read back from the device",
 		"lane", ln.name(), "segment", ln.header.ID, "position", ln.pos, "reason", cause)
-	ln.store.wake()
+	ln.store.wake() // Run calls repair
 }
+
+// ---- Reading the active segment ----
+
+// maxActiveRun limits how many batch references a reader copies while holding the lock.
+const maxActiveRun = 256
 
 // activeRun returns the log's batches in the active segment, starting with the one that may contain offset.
 // It acquires ln.activeMu.
@@ -455,10 +497,7 @@ func (ln *lane) activeRun(ref uint32, offset int64) (run, bool) {
 	defer ln.activeMu.RUnlock()
 	e := ln.activeIndex[ref]
 	hasBatches := ln.active != nil && e != nil && len(e.Refs) > 0
-	if !hasBatches {
-		return run{}, false
-	}
-	if offset < e.Base || offset >= e.Next {
+	if !hasBatches || offset < e.Base || offset >= e.Next {
 		return run{}, false
 	}
 	from := e.Find(offset)
@@ -467,8 +506,6 @@ func (ln *lane) activeRun(ref uint32, offset int64) (run, bool) {
 	if to < len(e.Refs) {
 		end = e.Refs[to].Offset
 	}
-	return run{seg: ln.active, refs: append([]segment.BatchRef(nil), e.Refs[from:to]...), end: end}, true
+	// The index goes on changing once the lock is released.
+	return run{seg: ln.active, refs: slices.Clone(e.Refs[from:to]), end: end}, true
 }
-
-// maxActiveRun limits how many batch references a reader copies while holding the lock.
-const maxActiveRun = 256

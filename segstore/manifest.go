@@ -98,7 +98,7 @@ func parseManifest(b []byte) (*manifest, error) {
 // readManifest reads the manifest. It returns errNoManifest if the file is missing or damaged, and a different
 // error if it cannot be read right now.
 func (s *Store) readManifest() (w *manifest, err error) {
-	err = readSlot(s.fs, filepath.Join(s.cfg.Dir, manifestFile), func(f vfs.File, size int64) error {
+	err = withFile(s.fs, filepath.Join(s.cfg.Dir, manifestFile), func(f vfs.File, size int64) error {
 		half := size / 2
 		if size%(2*segment.PageSize) > 0 {
 			half = size // the file is truncated, so only the first half can be located

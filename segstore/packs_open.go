@@ -54,7 +54,7 @@ func (s *Store) readPackHeaders(names []fileName) []foundPack {
 			for i := w; i < len(found); i += openWorkers {
 				f := &found[i]
 				f.pack = &pack{name: names[i]}
-				f.err = readSlot(s.fs, s.pool.pathOf(f.name), func(file vfs.File, size int64) (err error) {
+				f.err = withFile(s.fs, s.pool.pathOf(f.name), func(file vfs.File, size int64) (err error) {
 					f.size = size
 					f.Header, err = packed.ReadHeader(file, size)
 					return err

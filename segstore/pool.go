@@ -321,17 +321,6 @@ func (p *pool) forgetID(slot uint32) {
 	delete(p.idsAtOpen, slot)
 }
 
-// discard removes the file of a slot that Open has found unused.
-func (p *pool) discard(slot uint32, size int64) {
-	if err := p.fs.Remove(p.path(slot)); err != nil {
-		return // the file remains, and counts toward the total, until the next Open
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.total -= size
-	p.slots--
-}
-
 func (p *pool) usage() (total, spareBytes int64, spare int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

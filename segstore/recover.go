@@ -287,7 +287,7 @@ func (ln *lane) info(f slotInfo) *segmentInfo {
 
 // scan is like segment.Scan for the segment in a slot, but also returns the header.
 func (s *Store) scan(slot uint32, seqEnd uint64, fn func(segment.Commit) error, damaged func(*segment.Damage)) (h segment.Header, end int64, err error) {
-	err = readSlot(s.fs, s.pool.path(slot), func(file vfs.File, size int64) (err error) {
+	err = withFile(s.fs, s.pool.path(slot), func(file vfs.File, size int64) (err error) {
 		if h, _, err = s.header(file, size); err != nil {
 			return fmt.Errorf("%s: %w", slotName(slot), err)
 		}

@@ -183,7 +183,7 @@ func wantAccounted(t *testing.T, s *Store) {
 	await.NoError(t, err)
 	total := int64(0)
 	for _, name := range names {
-		await.NoError(t, readSlot(s.fs, filepath.Join(s.cfg.segmentDir(), name), func(_ vfs.File, size int64) error {
+		await.NoError(t, withFile(s.fs, filepath.Join(s.cfg.segmentDir(), name), func(_ vfs.File, size int64) error {
 			total += segment.PageAlign(size)
 			return nil
 		}))

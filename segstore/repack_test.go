@@ -313,7 +313,7 @@ func (d smallDisk) Free(string) (int64, error) {
 	free := *d.bytes
 	names, err := d.List("store/segments")
 	for _, name := range names {
-		err = errors.Join(err, readSlot(d.FS, "store/segments/"+name, func(_ vfs.File, size int64) error {
+		err = errors.Join(err, withFile(d.FS, "store/segments/"+name, func(_ vfs.File, size int64) error {
 			free -= segment.PageAlign(size)
 			return nil
 		}))
@@ -602,7 +602,7 @@ func TestIgnoredSyncOfPack(t *testing.T) {
 				b.cutPower(func() {
 					for _, path := range packFiles(t, b.Store) {
 						if size := int64(0); !slices.Contains(old, path) {
-							await.NoError(t, readSlot(b.disk, path, func(_ vfs.File, n int64) error { size = n; return nil }))
+							await.NoError(t, withFile(b.disk, path, func(_ vfs.File, n int64) error { size = n; return nil }))
 							lose(b, path, size)
 						}
 					}

@@ -104,10 +104,8 @@ func (ln *lane) seal() {
 		ln.store.pool.putFailed(ln.slot)
 		return
 	}
-	ln.activeMu.Lock()
 	seg := ln.active
 	index := ln.activeIndex
-	ln.activeMu.Unlock()
 	ln.store.cacheIndex(seg.id, index)
 	ln.store.pool.largeCommits.Store(uint64(ln.pos) >= (ln.seq-ln.header.FirstSeq)*largeCommitBytes)
 	f := segment.Footer{Trailer: segment.Trailer{SegmentID: seg.id, FirstSeq: seg.firstSeq, LastSeq: seg.lastSeq,
