@@ -1,6 +1,7 @@
 package segstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,13 +20,38 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// pool manages the segment files. A new file is filled with zeros, or merely allocated while commits are
-// large. After that it is only ever overwritten, so a commit costs a single flush on any file system. A file
-// is deleted only if the configured segment size has changed, if it is surplus, or if repacking needs
-// its space. The pool also accounts for the space used by packed files, and removes them.
+// This file manages the files that hold segments, and keeps all files within the store's limit. What to free is decided
+// in retention.go and space.go.
 //
-// A file's number is called its slot. The ID of the segment it currently holds is stored in its header, so
-// recycling a file requires neither a rename nor a directory sync.
+// # Slots
+//
+// A slot is a fixed-size file that holds one segment at a time. It is filled with zeros once, or merely allocated while
+// commits are large. After that it is only ever overwritten, so a commit costs a single flush on any file system. The ID
+// of the segment is in the file's header, so reusing a slot requires neither a rename nor a directory sync.
+//
+//	create ─▶ spare ─take─▶ live segment ─free─▶ pending ─makeSpare─▶ spare
+//
+// Run creates slots in advance (refill), so that a commit rarely waits for one. A slot is deleted only if it is surplus,
+// if the limit or the segment size has changed, or if repacking needs its space (withdraw).
+//
+// # Marks
+//
+// A freed file must stay untouched until a list of the live segments that was made after the free is on disk. To track
+// that, frees are numbered. A lane gets the latest number (mark) before it makes the list, and passes it to makeSpare
+// after the sync. Everything freed up to that number may then be overwritten or removed.
+//
+// # Limits
+//
+//	maxBytes    the configured limit on the size of all files
+//	limit()     maxBytes, plus what the local reserve currently needs beyond it (Store.extendLimit)
+//	ceiling     above maxBytes only if Open found the files larger; repacking may use that space while they shrink
+//	packLimit   the part of maxBytes that packs may use; the rest is for the journal (journalSlots)
+//
+// Other files may fill the file system before any of these is reached. The pool learns that when it fails to create a
+// slot (fsFull), and then makes no new attempt for records until noSpaceRetry has passed or a pack was removed.
+
+// pool owns the files of the segment directory, and accounts for their space. createMu comes before removeMu, and that
+// before mu, which is never held during I/O.
 type pool struct {
 	fs       vfs.FS
 	dir      string
@@ -44,9 +70,9 @@ type pool struct {
 	removeMu sync.Mutex // held while removing freed packs
 
 	mu         sync.Mutex
-	spare      []uint32
+	spare      []uint32          // taken from the front and added at the back, which spreads the wear
 	idsAtOpen  map[uint32]uint64 // the segment that Open found in each spare slot; see eraseTornSegment
-	pending    []pendingFree
+	pending    []pendingFree     // sorted by seq, as is freedPacks
 	freedPacks []freedPack
 	freed      uint64 // number of calls to free and freePack
 	durable    uint64 // highest mark passed to makeSpare
@@ -58,7 +84,7 @@ type pool struct {
 	packBytes  int64  // included in total
 	freedBytes int64  // size of freedPacks; included in packBytes
 	nextSlot   uint32
-	noSpace    time.Time // when the file system was last full
+	fsFullAt   time.Time // when the file system was last full
 	fsFull     bool      // the file system was full at the last attempt to create a slot
 }
 
@@ -86,11 +112,6 @@ const (
 	zeroPaceSleep = 20 * time.Millisecond
 )
 
-// largeCommitBytes is the average commit size at which new files are allocated instead of zero-filled.
-// Allocated files also read as zeros. The first write to their blocks costs a second flush and 12 KiB, which
-// for commits this large is cheaper than writing the zeros.
-const largeCommitBytes = 64 << 10
-
 // fileName is the name of a file in the segment directory.
 type fileName struct {
 	number uint32
@@ -115,29 +136,10 @@ func parseName(name, suffix string) (uint32, bool) {
 func (p *pool) path(slot uint32) string     { return p.pathOf(slotFile(slot)) }
 func (p *pool) pathOf(name fileName) string { return filepath.Join(p.dir, name.String()) }
 
-// limit returns the maximum total size of the files. p.mu must be held.
-func (p *pool) limit() int64 { return p.maxBytes + p.extraBytes }
-
-// setLimit raises the limit to least or lowers it to most, but never sets it below least or maxBytes. It
-// reports whether the limit was raised.
-func (p *pool) setLimit(least, most int64) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	before := p.extraBytes
-	current := max(p.limit(), p.ceiling) // the previous process may have had a higher limit
-	p.extraBytes = max(0, max(least, min(current, most))-p.maxBytes)
-	return p.extraBytes > before
-}
-
-// extraSlots returns the number of slots by which the limit exceeds maxBytes, rounded up.
-func (p *pool) extraSlots() int {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return int((p.extraBytes + p.size - 1) / p.size)
-}
+// ---- Taking and freeing slots ----
 
 // take returns a slot for a new segment, using a spare slot if possible and creating a file otherwise. It
-// leaves keep slots free. If keep is 0, a new file may exceed maxBytes.
+// leaves keep slots free, or returns ErrFull. If keep is 0, a new file may exceed the limit.
 func (p *pool) take(keep int) (uint32, error) {
 	if slot, ok := p.pop(keep); ok {
 		return slot, nil
@@ -146,8 +148,8 @@ func (p *pool) take(keep int) (uint32, error) {
 	p.createMu.Lock()
 	p.waiters.Add(-1)
 	defer p.createMu.Unlock()
-	for {
-		if slot, ok := p.pop(keep); ok {
+	for { // the slots to keep must exist as files too, so this may create several
+		if slot, ok := p.pop(keep); ok { // refill may have created one while this call waited
 			return slot, nil
 		}
 		slot, err := p.create(context.Background(), 0, keep == 0)
@@ -171,6 +173,22 @@ func (p *pool) pop(keep int) (uint32, bool) {
 	slot := p.spare[0]
 	p.spare = p.spare[1:]
 	return slot, true
+}
+
+// put adds an unused slot to the spares.
+func (p *pool) put(slot uint32) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.spare = append(p.spare, slot)
+}
+
+// putFailed takes back a slot whose first commit failed. The slot becomes spare after the next successful
+// commit, or when there is no space for another file. This avoids a bad sector for the time being, without
+// letting a temporarily failing disk use up the whole store.
+func (p *pool) putFailed(slot uint32) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.pending = slices.Insert(p.pending, 0, pendingFree{slot: slot})
 }
 
 // free takes back the slot of a segment whose file has the given size. The file stays untouched until the expiry of
@@ -199,6 +217,17 @@ func (p *pool) mark() (mark uint64, useful bool) {
 	return p.freed, p.freed > p.durable
 }
 
+// makeSpare makes freed slots spare once a snapshot without their segments is on disk.
+func (p *pool) makeSpare(mark uint64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.durable = max(p.durable, mark)
+	for len(p.pending) > 0 && p.pending[0].seq <= mark {
+		p.spare = append(p.spare, p.pending[0].slot)
+		p.pending = p.pending[1:]
+	}
+}
+
 // durableMark returns the highest mark that makeSpare was called with.
 func (p *pool) durableMark() uint64 {
 	p.mu.Lock()
@@ -224,22 +253,63 @@ func (p *pool) canTradeSlot() bool {
 	return len(p.spare) > 0 && (len(p.pending) > 0 || p.freedBytes >= p.size)
 }
 
+// idAtOpen returns the ID of the segment that Open found in a slot that has not been checked since. For any other
+// slot it returns 0.
+func (p *pool) idAtOpen(slot uint32) uint64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.idsAtOpen[slot]
+}
+
+// forgetID is called once a slot has been checked.
+func (p *pool) forgetID(slot uint32) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.idsAtOpen, slot)
+}
+
+// ---- Counting space ----
+
+// limit returns the maximum total size of the files. p.mu must be held.
+func (p *pool) limit() int64 { return p.maxBytes + p.extraBytes }
+
+// setLimit raises the limit to least or lowers it to most, but never sets it below least or maxBytes. It
+// reports whether the limit was raised.
+func (p *pool) setLimit(least, most int64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	before := p.extraBytes
+	current := max(p.limit(), p.ceiling) // the previous process may have had a higher limit
+	p.extraBytes = max(0, max(least, min(current, most))-p.maxBytes)
+	return p.extraBytes > before
+}
+
+// extraSlots returns the number of slots by which the limit exceeds maxBytes, rounded up.
+func (p *pool) extraSlots() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return int((p.extraBytes + p.size - 1) / p.size)
+}
+
+// exceedsMaxBytes reports whether the files exceed maxBytes.
+func (p *pool) exceedsMaxBytes() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.total > p.maxBytes
+}
+
+// exceedsLimit is like exceedsMaxBytes, but allows for extraBytes.
+func (p *pool) exceedsLimit() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.total > p.limit()
+}
+
 // isExhausted reports whether, as far as is known, no slot is spare and no new file can be created.
 func (p *pool) isExhausted() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.spare) == 0 && (p.total+p.size > p.limit() || !p.noSpace.IsZero())
-}
-
-// makeSpare makes freed slots spare once a snapshot without their segments is on disk.
-func (p *pool) makeSpare(mark uint64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.durable = max(p.durable, mark)
-	for len(p.pending) > 0 && p.pending[0].seq <= mark {
-		p.spare = append(p.spare, p.pending[0].slot)
-		p.pending = p.pending[1:]
-	}
+	return len(p.spare) == 0 && (p.total+p.size > p.limit() || !p.fsFullAt.IsZero())
 }
 
 // freeSlots returns the number of slots that are free, will become free, or can be created within the limit. Slots
@@ -248,8 +318,9 @@ func (p *pool) freeSlots() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := len(p.spare) + len(p.pending)
+	// Rounded down also if it is negative: any excess over the limit costs a whole slot.
 	more := int(math.Floor(float64(p.limit()-p.total+p.freedBytes) / float64(p.size)))
-	if time.Since(p.noSpace) < noSpaceRetry {
+	if time.Since(p.fsFullAt) < noSpaceRetry { // the file system has only the space that the freed packs will give back
 		more = min(more, int(p.freedBytes/p.size))
 	}
 	return n + more
@@ -290,42 +361,47 @@ func (p *pool) slotsOfFreedPacks() int {
 	return int((free+p.freedBytes)/p.size - free/p.size)
 }
 
-// put adds an unused slot to the spares.
-func (p *pool) put(slot uint32) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.spare = append(p.spare, slot)
-}
-
-// putFailed takes back a slot whose first commit failed. The slot becomes spare after the next successful
-// commit, or when there is no space for another file. This avoids a bad sector for the time being, without
-// letting a temporarily failing disk use up the whole store.
-func (p *pool) putFailed(slot uint32) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.pending = slices.Insert(p.pending, 0, pendingFree{slot: slot})
-}
-
-// idAtOpen returns the ID of the segment that Open found in a slot that has not been checked since. For any other
-// slot it returns 0.
-func (p *pool) idAtOpen(slot uint32) uint64 {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.idsAtOpen[slot]
-}
-
-// forgetID is called once a slot has been checked.
-func (p *pool) forgetID(slot uint32) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	delete(p.idsAtOpen, slot)
-}
-
-func (p *pool) usage() (total, spareBytes int64, spare int) {
+// usage returns the size of all files, the size of the spare and pending slots, and the number of spare ones.
+func (p *pool) usage() (total, unusedBytes int64, spare int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.total, int64(len(p.spare)+len(p.pending)) * p.size, len(p.spare)
 }
+
+// slotFiles returns the number of segment files and the next slot number.
+func (p *pool) slotFiles() (slots int, next uint32) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.slots, p.nextSlot
+}
+
+// The journal keeps 1/journalDivisor of the store, clamped to these numbers of slots.
+const (
+	journalDivisor  = 16
+	minJournalSlots = 4
+	maxJournalSlots = 32
+)
+
+// journalSlots returns the number of slots that packs must leave to the journal. The journal rotates through
+// all of them, even though repacking would let it manage with fewer, because cheap SD cards have poor wear
+// leveling.
+func (p *pool) journalSlots() int {
+	all := p.maxBytes / p.size
+	return int(min(max(all/journalDivisor, minJournalSlots), maxJournalSlots, all-1))
+}
+
+// canReserveForRepacking reports whether the store is large enough to reserve a slot's worth of space for
+// repacking.
+func (p *pool) canReserveForRepacking() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.fsFull {
+		return p.slots >= minJournalSlots
+	}
+	return p.maxBytes/p.size >= 2*minJournalSlots
+}
+
+// ---- Creating and deleting slots ----
 
 // refill creates slots until want of them are spare. It works slowly, because zeroing at full speed stalls
 // cheap SD cards.
@@ -347,6 +423,13 @@ func (p *pool) refill(ctx context.Context, want int) {
 	}
 }
 
+// needsMoreSlots reports whether repacking is keeping the journal below journalSlots. It returns true at most
+// once per sealed segment, so that zeroing is spread out just as it is without repacking.
+func (p *pool) needsMoreSlots() bool {
+	slots, _ := p.slotFiles()
+	return slots < p.journalSlots() && p.isBusy.Load() && p.mayGrow.Swap(false)
+}
+
 // isFSStillFull reports whether the file system was full and still has less than a slot's worth of free space.
 // Trying to create a slot would temporarily take that space away from the packs.
 func (p *pool) isFSStillFull() bool {
@@ -356,19 +439,19 @@ func (p *pool) isFSStillFull() bool {
 	if !p.fsFull || free == 0 || free >= p.size {
 		return false
 	}
-	p.noSpace = time.Now()
+	p.fsFullAt = time.Now()
 	return true
 }
 
-// create creates a file that reads as zeros, and syncs the file and its directory entry. If must is set, the
-// file may exceed maxBytes. createMu must be held.
-func (p *pool) create(ctx context.Context, pause time.Duration, must bool) (uint32, error) {
-	p.removeFreedPacks()
+// create creates a file that reads as zeros, and syncs the file and its directory entry. It returns ErrFull if
+// the limit or the file system leaves no space. createMu must be held.
+func (p *pool) create(ctx context.Context, pause time.Duration, ignoreLimit bool) (uint32, error) {
+	p.removeFreedPacks() // freeSlots has counted on their space
 	p.mu.Lock()
-	full := !must && (p.total+p.size > p.limit() || time.Since(p.noSpace) < noSpaceRetry)
+	full := !ignoreLimit && (p.total+p.size > p.limit() || time.Since(p.fsFullAt) < noSpaceRetry)
 	slot := p.nextSlot
 	if !full {
-		p.total += p.size
+		p.total += p.size // before the file is written, so that the repacker can't claim the same space
 	}
 	p.mu.Unlock()
 	if full {
@@ -377,14 +460,15 @@ func (p *pool) create(ctx context.Context, pause time.Duration, must bool) (uint
 	err := p.write(ctx, slot, pause)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.fsFull = noSpace(err); err == nil {
+	p.fsFull = noSpace(err)
+	if err == nil {
 		p.slots++
 		p.nextSlot++ // only now, because lostFiles takes a skipped number for a lost file
 		return slot, nil
 	}
 	p.total -= p.size
-	if noSpace(err) {
-		p.noSpace = time.Now()
+	if p.fsFull {
+		p.fsFullAt = time.Now()
 		return 0, fmt.Errorf("%w (%v)", ErrFull, err)
 	}
 	return 0, fmt.Errorf("create segment %s: %w", slotName(slot), err)
@@ -393,6 +477,13 @@ func (p *pool) create(ctx context.Context, pause time.Duration, must bool) (uint
 // noSpace reports whether err means that the file system or the user's quota is full.
 func noSpace(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
 
+// largeCommitBytes is the average commit size at which new files are allocated instead of zero-filled.
+// Allocated files also read as zeros. The first write to their blocks costs a second flush and 12 KiB, which
+// for commits this large is cheaper than writing the zeros.
+const largeCommitBytes = 64 << 10
+
+// write creates a slot's file under a temporary name, so that a power failure can't leave a short file, which Open
+// would take for a damaged segment.
 func (p *pool) write(ctx context.Context, slot uint32, pause time.Duration) (err error) {
 	tmp := p.path(slot) + tmpSuffix
 	f, err := createTemp(p.fs, tmp)
@@ -400,14 +491,12 @@ func (p *pool) write(ctx context.Context, slot uint32, pause time.Duration) (err
 		return err
 	}
 	defer func() {
-		if cerr := f.Close(); err == nil {
-			err = cerr
-		}
+		err = cmp.Or(err, f.Close())
 		if err == nil {
 			err = p.fs.Rename(tmp, p.path(slot))
 		}
 		if err == nil {
-			tmp = p.path(slot)
+			tmp = p.path(slot) // the file to remove if the sync fails
 			err = p.fs.SyncDir(p.dir)
 		}
 		if err != nil {
@@ -436,60 +525,6 @@ func (p *pool) write(ctx context.Context, slot uint32, pause time.Duration) (err
 	return f.Sync()
 }
 
-// The journal keeps 1/journalDivisor of the store, clamped to these numbers of slots.
-const (
-	journalDivisor  = 16
-	minJournalSlots = 4
-	maxJournalSlots = 32
-)
-
-// journalSlots returns the number of slots that packs must leave to the journal. The journal rotates through
-// all of them, even though repacking would let it manage with fewer, because cheap SD cards have poor wear
-// leveling.
-func (p *pool) journalSlots() int {
-	all := p.maxBytes / p.size
-	return int(min(max(all/journalDivisor, minJournalSlots), maxJournalSlots, all-1))
-}
-
-// needsMoreSlots reports whether repacking is keeping the journal below journalSlots. It returns true at most
-// once per sealed segment, so that zeroing is spread out just as it is without repacking.
-func (p *pool) needsMoreSlots() bool {
-	slots, _ := p.slotFiles()
-	return slots < p.journalSlots() && p.isBusy.Load() && p.mayGrow.Swap(false)
-}
-
-// slotFiles returns the number of segment files and the next slot number.
-func (p *pool) slotFiles() (slots int, next uint32) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.slots, p.nextSlot
-}
-
-// canReserveForRepacking reports whether the store is large enough to reserve a slot's worth of space for
-// repacking.
-func (p *pool) canReserveForRepacking() bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.fsFull {
-		return p.slots >= minJournalSlots
-	}
-	return p.maxBytes/p.size >= 2*minJournalSlots
-}
-
-// exceedsMaxBytes reports whether the files exceed maxBytes.
-func (p *pool) exceedsMaxBytes() bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.total > p.maxBytes
-}
-
-// exceedsLimit is like exceedsMaxBytes, but allows for extraBytes.
-func (p *pool) exceedsLimit() bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.total > p.limit()
-}
-
 // withdraw takes a spare slot for deletion if there are more than keep of them. The caller must follow up
 // with deleteWithdrawn or restore.
 func (p *pool) withdraw(keep int) (slot uint32, ok bool) {
@@ -505,6 +540,7 @@ func (p *pool) withdraw(keep int) (slot uint32, ok bool) {
 	return slot, true
 }
 
+// deleteWithdrawn deletes the file of a withdrawn slot, and reports whether that worked.
 func (p *pool) deleteWithdrawn(slot uint32) bool {
 	if p.fs.Remove(p.path(slot)) != nil {
 		return false
@@ -513,16 +549,19 @@ func (p *pool) deleteWithdrawn(slot uint32) bool {
 	defer p.mu.Unlock()
 	delete(p.idsAtOpen, slot)
 	p.total -= p.size
-	p.ceiling = max(p.maxBytes, min(p.ceiling, p.total))
+	p.ceiling = max(p.maxBytes, min(p.ceiling, p.total)) // a store above its limit must not grow back
 	return true
 }
 
+// restore undoes withdraw.
 func (p *pool) restore(slot uint32) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.spare = append(p.spare, slot)
 	p.slots++
 }
+
+// ---- Packed files ----
 
 // packLimit returns the maximum total size of packs.
 func (p *pool) packLimit() int64 { return p.maxBytes - int64(p.journalSlots())*p.size }
@@ -531,10 +570,11 @@ func (p *pool) packLimit() int64 { return p.maxBytes - int64(p.journalSlots())*p
 // amount when packLimit is ignored.
 func (p *pool) packSpace() (space, beyondLimit int64) {
 	p.mu.Lock()
-	ofSlots := int64(max(0, len(p.spare)-1)) * p.size
+	ofSlots := int64(max(0, len(p.spare)-minSpareSlots)) * p.size // the repacker may delete these
 	isTight := p.fsFull
 	belowLimit := p.packLimit() - p.packBytes + p.freedBytes
-	beyondLimit = max(p.limit()-p.total+ofSlots, min(max(p.ceiling, p.limit())-p.total, 0)+p.size)
+	overdraft := p.size - max(0, p.total-max(p.ceiling, p.limit())) // what is left of the one segment that it may overdraw
+	beyondLimit = max(p.limit()-p.total+ofSlots, overdraft)
 	p.mu.Unlock()
 	if isTight {
 		free, _ := p.fs.Free(p.dir) // 0 on error
@@ -595,17 +635,19 @@ func (p *pool) removeFreedPacks() bool {
 	for _, f := range due {
 		err := p.fs.Remove(p.pathOf(f.name))
 		p.mu.Lock()
-		if p.freedBytes -= f.size; err == nil || errors.Is(err, fs.ErrNotExist) {
+		p.freedBytes -= f.size
+		if err == nil || errors.Is(err, fs.ErrNotExist) {
 			p.packs--
 			p.packBytes -= f.size
 			p.total -= f.size
 			removed = append(removed, f.removed)
-			if !p.noSpace.IsZero() {
-				p.noSpace = time.Now().Add(-noSpaceRetry) // the next slot may fit now
+			if !p.fsFullAt.IsZero() {
+				p.fsFullAt = time.Now().Add(-noSpaceRetry) // the next slot may fit now
 			}
 		}
 		p.mu.Unlock()
 	}
+	// A log may forget the cuts that hide a file's records only once a power failure can't bring the file back.
 	if len(removed) > 0 && p.fs.SyncDir(p.dir) == nil {
 		for _, done := range removed {
 			done()
