@@ -95,7 +95,8 @@ func (c *fileCache) drop(name fileName) {
 		return
 	}
 	delete(c.files, name)
-	if f.evicted = true; f.users == 0 {
+	f.evicted = true
+	if f.users == 0 {
 		f.Close()
 	}
 }

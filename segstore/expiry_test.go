@@ -152,7 +152,8 @@ func TestSteadyExpiryAddsNoWear(t *testing.T) {
 			mustAppend(t, b.Log(pid(i%2)), noise(20_000))
 			b.clock.advance(retentionInterval / 10)
 		}
-		if b.maintain(); round == 30 {
+		b.maintain()
+		if round == 30 {
 			_, created = b.pool.slotFiles()
 		}
 	}

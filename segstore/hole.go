@@ -85,7 +85,8 @@ func (l *Log) skipIntact(offset int64, damaged map[uint64]bool) int64 {
 				return offset
 			}
 		}
-		if offset = next; i >= len(l.extents) {
+		offset = next
+		if i >= len(l.extents) {
 			return offset
 		}
 	}

@@ -462,7 +462,8 @@ func (s logStart) encode() (b []byte) {
 	for _, v := range []uint64{uint64(s.offset), s.resets, uint64(s.dropped), uint64(s.truncated), uint64(s.droppedAt), s.truncations, uint64(s.reliedOn)} {
 		b = binary.BigEndian.AppendUint64(b, v)
 	}
-	if b = appendCuts(b, s.cuts); s.deletedAge > 0 {
+	b = appendCuts(b, s.cuts)
+	if s.deletedAge > 0 {
 		b = binary.AppendUvarint(b, uint64(s.deletedAge))
 	}
 	return b

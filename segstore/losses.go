@@ -328,7 +328,8 @@ func (s *Store) findLostEnds(files []slotInfo) {
 		return // the end of every log is known
 	}
 	gone, unidentified := lostFiles(files, s.manifest)
-	if s.maxLostBytes = s.pool.total + gone*s.cfg.SegmentBytes; len(files) == 0 {
+	s.maxLostBytes = s.pool.total + gone*s.cfg.SegmentBytes
+	if len(files) == 0 {
 		s.maxLostBytes = s.pool.maxBytes
 	}
 	for _, ln := range s.lanes {

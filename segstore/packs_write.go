@@ -92,7 +92,8 @@ func (w *packWriter) isAwaited() bool { return w.isUrgent || w.repacker.waiters.
 func (w *packWriter) throttle(work int) error {
 	r := w.repacker
 	if r.work += work; r.work >= maxBlockBytes {
-		if r.work = 0; !w.isAwaited() {
+		r.work = 0
+		if !w.isAwaited() {
 			r.clock.Sleep(repackPause)
 		}
 	}

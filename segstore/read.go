@@ -262,7 +262,8 @@ func (l *Log) readRun(r run, offset int64, b bounds, buf []byte, maxSize int) ([
 				n = 1 // one damaged page fails the whole read
 				out, more, err = l.readSpan(f, r, i, n, offset, b, &prevEnd, buf)
 			}
-			if buf = out; err != nil || !more {
+			buf = out
+			if err != nil || !more {
 				return err
 			}
 			i += n

@@ -472,7 +472,8 @@ func (s *Store) reportDamage(ln *lane, d *segment.Damage) {
 			return // already reported by an earlier Open
 		}
 		ln.setUnclean()
-		if text := d.Error(); len(s.state.Keys(damageKeys)) < maxDamage {
+		if len(s.state.Keys(damageKeys)) < maxDamage {
+			text := d.Error()
 			s.state.Put(key, []byte(text[:min(len(text), MaxStateValue)]))
 		}
 	}

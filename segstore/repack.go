@@ -389,7 +389,8 @@ func (r *repackState) estimate(parts []segmentPart, isUrgent bool) {
 	var largest segmentPart
 	total := int64(0)
 	for _, part := range parts {
-		if total += part.bytes; part.bytes >= largest.bytes {
+		total += part.bytes
+		if part.bytes >= largest.bytes {
 			largest = part
 		}
 	}

@@ -271,7 +271,8 @@ func TestRepackingModel(t *testing.T) {
 	t.Parallel()
 	seeds, _ := strconv.ParseUint(os.Getenv("CISTERN_SIM_SEEDS"), 10, 64)
 	if seeds == 0 {
-		if seeds = 12; testing.Short() {
+		seeds = 12
+		if testing.Short() {
 			seeds = 2
 		}
 	}

@@ -95,7 +95,8 @@ func (b *backlog) add() error {
 func (b *backlog) trickle(n int) {
 	b.t.Helper()
 	for i := range n {
-		if await.NoError(b.t, b.add()); i%10 == 9 {
+		await.NoError(b.t, b.add())
+		if i%10 == 9 {
 			b.maintain()
 		}
 	}
@@ -265,7 +266,8 @@ func TestOnlyWorthwhileSegmentsAreRepacked(t *testing.T) {
 	} {
 		b := newBacklog(t, 64, nil)
 		for range 200 {
-			if mustAppend(t, b.first(), noise(test.bytes)); test.drained {
+			mustAppend(t, b.first(), noise(test.bytes))
+			if test.drained {
 				b.first().Release(b.first().EndOffset())
 			}
 			b.maintain()
@@ -284,14 +286,16 @@ func TestFewRecordsDoNotPinSegments(t *testing.T) {
 	for _, test := range []struct{ hasRun, dropped bool }{{true, false}, {false, false}, {true, true}, {false, true}} {
 		b := newBacklog(t, 16, nil)
 		c := testStream("camera", 1)
-		if c.SiteOnly = metadata.Inverted(!test.dropped); test.dropped {
+		c.SiteOnly = metadata.Inverted(!test.dropped)
+		if test.dropped {
 			c.WhenFull = metadata.DropOldest
 		}
 		await.NoError(t, b.PutStream(c))
 		camera := b.Log(metadata.PartitionID{Stream: "camera"})
 		for range 600 {
 			mustAppend(t, camera, noise(12_000))
-			if await.NoError(t, b.add()); test.hasRun {
+			await.NoError(t, b.add())
+			if test.hasRun {
 				b.maintain()
 			}
 		}
@@ -364,7 +368,8 @@ func TestRepackingOnFullDisk(t *testing.T) {
 			for round := range 2 {
 				before := len(b.batches)
 				for err := error(nil); !errors.Is(err, ErrFull); {
-					if err = b.add(); test.hasRun && len(b.batches)%10 == 0 {
+					err = b.add()
+					if test.hasRun && len(b.batches)%10 == 0 {
 						b.maintain()
 					}
 					if total := b.Stats().TotalBytes; total > limit || (err != nil && !errors.Is(err, ErrFull)) {
@@ -532,7 +537,8 @@ func (d flippingDisk) Create(name string) (vfs.File, error) {
 type flippingFile struct{ vfs.File }
 
 func (f flippingFile) WriteAt(b []byte, pos int64) (int, error) {
-	if b = slices.Clone(b); pos == packed.HeaderLen {
+	b = slices.Clone(b)
+	if pos == packed.HeaderLen {
 		b[len(b)-1] ^= 1
 	}
 	return f.File.WriteAt(b, pos)
@@ -601,7 +607,8 @@ func TestIgnoredSyncOfPack(t *testing.T) {
 				b.maintain()
 				b.cutPower(func() {
 					for _, path := range packFiles(t, b.Store) {
-						if size := int64(0); !slices.Contains(old, path) {
+						if !slices.Contains(old, path) {
+							var size int64
 							await.NoError(t, withFile(b.disk, path, func(_ vfs.File, n int64) error { size = n; return nil }))
 							lose(b, path, size)
 						}
@@ -838,7 +845,8 @@ func TestRetentionBytesAcrossPartitions(t *testing.T) {
 	b := newBacklog(t, 64, func(c *metadata.StreamConfig) { c.Partitions, c.DropUndrained, c.RetentionBytes = 4, true, 100<<10 })
 	for i := range 16_000 {
 		b.clock.advance(time.Second)
-		if mustAppend(t, b.Logs()[i%4], reading(i)); i%10 == 0 {
+		mustAppend(t, b.Logs()[i%4], reading(i))
+		if i%10 == 0 {
 			b.maintain()
 		}
 	}

@@ -509,7 +509,8 @@ func TestObserveEpochs(t *testing.T) {
 		{epochCache{{3, 0}, {4, 2}, {5, 4}}, 4, 4, "[{3 0} {4 2}]"},
 	} {
 		got := append(epochCache(nil), c.stored...)
-		if got.observe(c.epoch, c.at); fmt.Sprint(got) != c.want {
+		got.observe(c.epoch, c.at)
+		if fmt.Sprint(got) != c.want {
 			t.Errorf("stored %v, batch of epoch %d at %d: got %v, want %s", c.stored, c.epoch, c.at, got, c.want)
 		}
 	}

@@ -95,7 +95,8 @@ func (s *Store) tableBytes() (records, files int64) {
 		}
 		released := l.Released()
 		for _, p := range l.packsIn(allOffsets) {
-			if records += p.diskBytes(); p.offsets.next > released {
+			records += p.diskBytes()
+			if p.offsets.next > released {
 				files += p.diskBytes()
 			}
 		}

@@ -37,7 +37,8 @@ func (r *reserveTest) table() *Log {
 }
 
 func (r *reserveTest) tick() {
-	if r.clock.advance(time.Second); r.hasRun {
+	r.clock.advance(time.Second)
+	if r.hasRun {
 		r.maintain()
 	}
 }
@@ -253,7 +254,8 @@ func TestLocalReserveAfterLossOfSpace(t *testing.T) {
 			if test.isDiskFull {
 				diskBytes = size
 			}
-			if r.slots = test.after; test.after != test.before {
+			r.slots = test.after
+			if test.after != test.before {
 				r.restart(func() {})
 			}
 			r.fill(dense)

@@ -255,7 +255,8 @@ func completeFrom(parts []snapshotPart) (from int, ok bool) {
 			return i, true
 		}
 		if p.from == "" {
-			if wrapped = true; need == "" {
+			wrapped = true
+			if need == "" {
 				return i, true
 			}
 		}

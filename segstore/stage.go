@@ -163,7 +163,8 @@ func (ln *lane) reserve(need int, class spaceClass) error {
 	}
 	if class < ln.minClass {
 		err := ln.store.findRecordSpace(ln, 0, class)
-		if ln.setFull(class, err); err != nil {
+		ln.setFull(class, err)
+		if err != nil {
 			return err
 		}
 		ln.minClass = class

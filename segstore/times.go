@@ -59,7 +59,8 @@ func (l *Log) searchExtent(x, next extent, from, time int64) int64 {
 			return at
 		}
 		if e := index[l.ref]; e != nil && e.Next > at {
-			if at = max(at, e.Base); l.store.mayHave(seg.age, e.Times, time) {
+			at = max(at, e.Base)
+			if l.store.mayHave(seg.age, e.Times, time) {
 				return at
 			}
 			at = e.Next

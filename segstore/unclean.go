@@ -113,7 +113,8 @@ func (l *Log) claimLostLog() {
 		return
 	}
 	l.mu.Lock()
-	if l.tailNext = s.lostLogs[i].End; !s.manifest.Clean {
+	l.tailNext = s.lostLogs[i].End
+	if !s.manifest.Clean {
 		l.tailUnknown = s.maxLostBytes
 	}
 	l.mu.Unlock()

@@ -134,7 +134,8 @@ func (v *verifier) read(p *verifiedLog, limit int64) {
 		from := p.Next
 		raw, err := p.log.read(from, b, v.buf[:0], maxReadSpan)
 		lost, ok := errors.AsType[*CorruptError](err)
-		switch v.buf = raw; {
+		v.buf = raw
+		switch {
 		case err == nil:
 			v.count(p, raw)
 		case ok:

@@ -287,7 +287,8 @@ func FuzzRead(f *testing.F) {
 	f.Add([]byte(file), true)
 	f.Add([]byte(file[:len(file)/2]), false)
 	f.Fuzz(func(t *testing.T, file []byte, hasChecksums bool) {
-		if file = slices.Clone(file); hasChecksums {
+		file = slices.Clone(file)
+		if hasChecksums {
 			reseal(file)
 		}
 		found, err := salvage(file)

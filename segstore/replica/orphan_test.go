@@ -131,7 +131,8 @@ func TestRecreatedStream(t *testing.T) {
 				if p := l.Partition(); metadata.IsOrphan(p.Stream) && metadata.Origin(p.Stream) == "s" && p.Partition == 0 {
 					kept = readLog(t, l)
 					f, err := loadCheckpoint(g.store.State(), p)
-					if committed = f.HighWatermark; err != nil {
+					committed = f.HighWatermark
+					if err != nil {
 						t.Error(err)
 					}
 				}

@@ -107,7 +107,8 @@ func DecodeProducers(b []byte) (*Producers, error) {
 	for len(d.b) > 0 && d.err == nil {
 		id, p := d.producer(t.end)
 		t.maybeIncomplete = t.maybeIncomplete || (p != nil && p.n == 0)
-		if t.byID[id] = p; len(t.byID) > MaxProducers+MaxClientProducers {
+		t.byID[id] = p
+		if len(t.byID) > MaxProducers+MaxClientProducers {
 			return nil, fmt.Errorf("%w: more than %d", errProducers, MaxProducers+MaxClientProducers)
 		}
 	}

@@ -197,7 +197,8 @@ func FindHeader(r io.ReaderAt, store StoreID, size int64) (h Header, ok bool) {
 		if err != nil {
 			continue
 		}
-		if h.FirstSeq = c.Seq; pos > PageSize {
+		h.FirstSeq = c.Seq
+		if pos > PageSize {
 			h.FirstSeq-- // may really be lower, because the earlier commits are lost
 		}
 		return h, true

@@ -107,7 +107,8 @@ func step(t *testing.T, s *tabletest.Site, rng *rand.Rand, want map[string]strin
 			}
 			s.Decide()
 		}
-		if want[key] = value; value == "" {
+		want[key] = value
+		if value == "" {
 			delete(want, key)
 		}
 	}

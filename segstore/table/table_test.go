@@ -47,7 +47,8 @@ func (m *mirror) follow(ctx context.Context, t *Table) error {
 	for key := range t.Changes(ctx) {
 		value, ok := t.Get(key)
 		m.mu.Lock()
-		if m.values[key] = string(value); !ok {
+		m.values[key] = string(value)
+		if !ok {
 			delete(m.values, key)
 		}
 		m.mu.Unlock()
