@@ -61,7 +61,7 @@ func TestSyncErrorFailsLane(t *testing.T) {
 			}
 			check := func() {
 				t.Helper()
-				if got := readValues(t, g, 0); fmt.Sprint(got) != fmt.Sprint(confirmed) {
+				if got := readValues(t, g, 0); !slices.Equal(got, confirmed) {
 					t.Fatalf("read %v, want %v", got, confirmed)
 				}
 			}
@@ -99,7 +99,7 @@ func TestDeadDiskStaysFailed(t *testing.T) {
 	if err := appendValue(s, g, t, "again"); err != nil {
 		t.Fatalf("append after the disk came back: %v", err)
 	}
-	if got := readValues(t, g, 0); fmt.Sprint(got) != "[kept again]" {
+	if got := readValues(t, g, 0); !slices.Equal(got, []string{"kept", "again"}) {
 		t.Errorf("read %v, want kept and again", got)
 	}
 }
@@ -377,7 +377,7 @@ func TestLostSnapshot(t *testing.T) {
 	if d := s.Damage(); len(d) == 0 {
 		t.Error("no damage is reported, want the lost commit")
 	}
-	if got := readValues(t, s.Log(quiet.Partition()), 0); fmt.Sprint(got) != "[old]" {
+	if got := readValues(t, s.Log(quiet.Partition()), 0); !slices.Equal(got, []string{"old"}) {
 		t.Errorf("partition 2 has %v, want [old]", got)
 	}
 	read, lost := 0, int64(0)

@@ -13,7 +13,7 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// ranges returns the losses as text, without their ages.
+// ranges returns the losses as "stream/partition first-last", without their ages.
 func ranges(s *Store) (out []string) {
 	for _, l := range s.Losses() {
 		out = append(out, fmt.Sprintf("%s/%d %d-%d", l.Stream, l.Partition, l.First, l.Last))
@@ -87,8 +87,8 @@ func TestLostEndAndRot(t *testing.T) {
 	s.Log(pid(0)).Release(2) // the upstream has one of the three
 	await.NoError(t, s.SetWithoutReplicas())
 	s.findLosses()
-	if got := fmt.Sprint(ranges(s)); got != "[a/0 2-3]" {
-		t.Errorf("got losses %s, want [a/0 2-3]", got)
+	if got, want := ranges(s), []string{"a/0 2-3"}; !slices.Equal(got, want) {
+		t.Errorf("got the losses %q, want %q", got, want)
 	}
 	if end := s.Log(pid(0)).EndOffset(); end != 2 {
 		t.Errorf("the log continues at %d, want 2: after the drained records", end)
@@ -108,8 +108,8 @@ func TestLostEndAndRot(t *testing.T) {
 			t.Fatal("a damaged batch was read without an error")
 		}
 	}
-	if got := fmt.Sprint(ranges(s)); got != "[a/0 2-3 a/1 0-0]" {
-		t.Errorf("got losses %s, want [a/0 2-3 a/1 0-0]", got)
+	if got, want := ranges(s), []string{"a/0 2-3", "a/1 0-0"}; !slices.Equal(got, want) {
+		t.Errorf("got the losses %q, want %q", got, want)
 	}
 }
 
@@ -257,23 +257,23 @@ func TestLossIsWithdrawn(t *testing.T) {
 	for name, c := range map[string]struct {
 		meanwhile func(*Log)
 		healed    []int
-		want      string
+		want      []string
 	}{
-		"still damaged":   {want: "[a/0 1-2]"},
-		"readable again":  {healed: []int{1, 2}, want: "[]"},
-		"partly readable": {healed: []int{1}, want: "[a/0 2-2]"},
-		"found upstream":  {meanwhile: func(g *Log) { g.Release(4); g.store.recheckLosses() }, want: "[]"},
+		"still damaged":   {want: []string{"a/0 1-2"}},
+		"readable again":  {healed: []int{1, 2}, want: nil},
+		"partly readable": {healed: []int{1}, want: []string{"a/0 2-2"}},
+		"found upstream":  {meanwhile: func(g *Log) { g.Release(4); g.store.recheckLosses() }, want: nil},
 		"found upstream by a site's drain": {meanwhile: func(g *Log) {
 			g.store.unreplicated.Store(false)
 			g.SetCursor(4)
 			g.store.recheckLosses()
-		}, want: "[]"},
+		}, want: nil},
 		"released by another gateway": {meanwhile: func(g *Log) {
 			g.store.unreplicated.Store(false)
 			g.Release(4)
 			g.store.recheckLosses()
-		}, want: "[a/0 1-2]"},
-		"passed by the drain": {meanwhile: func(g *Log) { g.ConfirmLoss(1, 2) }, healed: []int{1, 2}, want: "[a/0 1-2]"},
+		}, want: []string{"a/0 1-2"}},
+		"passed by the drain": {meanwhile: func(g *Log) { g.ConfirmLoss(1, 2) }, healed: []int{1, 2}, want: []string{"a/0 1-2"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg := crashConfig(vfstest.NewPowerCut())
@@ -308,8 +308,8 @@ func TestLossIsWithdrawn(t *testing.T) {
 			s = openStore(t, cfg)
 			defer s.Close()
 			s.recheckLosses()
-			if got := fmt.Sprint(ranges(s)); got != c.want {
-				t.Errorf("got the losses %s, want %s", got, c.want)
+			if got := ranges(s); !slices.Equal(got, c.want) {
+				t.Errorf("got the losses %q, want %q", got, c.want)
 			}
 		})
 	}

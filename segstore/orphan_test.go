@@ -287,19 +287,25 @@ func TestPowerCutWhilePartitionIsOrphaned(t *testing.T) {
 		t.Run(w.name, func(t *testing.T) {
 			s := openStore(t, orphanConfig(w.disk))
 			defer s.Close()
-			var got []string
+			type logState struct {
+				id        metadata.PartitionID
+				end       int64
+				hasCursor bool
+			}
+			var got []logState
 			for _, g := range s.Logs() {
 				p := g.Partition()
 				if hasCursor := s.State().Get("drain/"+p.String()) != nil; g.EndOffset() >= 10 || hasCursor {
-					got = append(got, fmt.Sprint(p, " ", g.EndOffset(), " ", hasCursor))
+					got = append(got, logState{id: p, end: g.EndOffset(), hasCursor: hasCursor})
 				}
 			}
-			want := []string{"a/0 10 true", metadata.OrphanName(s.Log(metadata.PartitionID{Stream: "a"}).ref, "a") + "/1 10 true"}
+			second := metadata.PartitionID{Stream: metadata.OrphanName(s.Log(pid(0)).ref, "a"), Partition: 1}
 			if len(s.Streams()) == 1 && !w.model.orphaned {
-				want[1] = "a/1 10 true"
+				second = pid(1)
 			}
+			want := []logState{{id: pid(0), end: 10, hasCursor: true}, {id: second, end: 10, hasCursor: true}}
 			if !slices.Equal(got, want) || len(s.Unclean()) > 0 {
-				t.Errorf("logs with the old records or a cursor: %q, want %q; unclean: %v", got, want, s.Unclean())
+				t.Errorf("logs with the old records or a cursor: %+v, want %+v; unclean: %v", got, want, s.Unclean())
 			}
 		})
 	}

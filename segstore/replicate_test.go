@@ -3,6 +3,7 @@ package segstore
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -80,12 +81,12 @@ func TestFollowersReadBeforeTheSync(t *testing.T) {
 	if epoch, end := g.EndOffsetForEpoch(4); epoch != 4 || end != 5 || g.LastEpoch() != 4 {
 		t.Errorf("epoch %d ends at %d, the last is %d; want 4, 5, 4", epoch, end, g.LastEpoch())
 	}
-	for offset, want := range map[int64]string{0: "[0 1]", 2: "[2 3 4]", 3: "[3 4]", 4: "[3 4]", 5: "[]"} {
-		if buf, err := g.ReadUnsynced(offset, nil, 1<<20); err != nil || fmt.Sprint(offsetsOf(t, buf)) != want {
-			t.Errorf("unsynced read from %d: %v, %v; want %s", offset, offsetsOf(t, buf), err, want)
+	for offset, want := range map[int64][]int64{0: {0, 1}, 2: {2, 3, 4}, 3: {3, 4}, 4: {3, 4}, 5: nil} {
+		if buf, err := g.ReadUnsynced(offset, nil, 1<<20); err != nil || !slices.Equal(offsetsOf(t, buf), want) {
+			t.Errorf("unsynced read from %d: got the offsets %v and the error %v, want %v", offset, offsetsOf(t, buf), err, want)
 		}
 	}
-	if buf, err := g.ReadUnsynced(2, nil, 1); err != nil || fmt.Sprint(offsetsOf(t, buf)) != "[2]" {
+	if buf, err := g.ReadUnsynced(2, nil, 1); err != nil || !slices.Equal(offsetsOf(t, buf), []int64{2}) {
 		t.Errorf("one byte at most: %v, %v; want one batch", offsetsOf(t, buf), err)
 	}
 	if _, err := g.ReadUnsynced(6, nil, 1); !errors.Is(err, ErrOffsetOutOfRange) {
@@ -112,7 +113,7 @@ func TestFollowersReadBeforeTheSync(t *testing.T) {
 	}
 	g.SetHighWatermark(5)
 	g.SetHighWatermark(1)
-	if got := readValues(t, g, 0); fmt.Sprint(got) != "[a b c d e]" {
+	if got := readValues(t, g, 0); !slices.Equal(got, []string{"a", "b", "c", "d", "e"}) {
 		t.Errorf("read %v, want a to e", got)
 	}
 	close(h.armed)
@@ -141,7 +142,7 @@ func TestFailedCommitSpendsTheEpoch(t *testing.T) {
 	if err := lead(5, "lost"); !errors.Is(err, ErrFailed) {
 		t.Fatal(err)
 	}
-	if got := offsetsOf(t, <-fetched); fmt.Sprint(got) != "[1]" {
+	if got := offsetsOf(t, <-fetched); !slices.Equal(got, []int64{1}) {
 		t.Fatalf("followers got %v, want offset 1", got)
 	}
 	epoch, end := g.EndOffsetForEpoch(9)
@@ -160,7 +161,7 @@ func TestFailedCommitSpendsTheEpoch(t *testing.T) {
 		t.Errorf("end of epoch 5: epoch %d offset %d, want 4 and 1", epoch, end)
 	}
 	g.SetHighWatermark(2)
-	if got := readValues(t, g, 0); fmt.Sprint(got) != "[a b]" {
+	if got := readValues(t, g, 0); !slices.Equal(got, []string{"a", "b"}) {
 		t.Errorf("read %v, want a and b", got)
 	}
 }
@@ -186,8 +187,8 @@ func TestAdmit(t *testing.T) {
 	if entries[0].Err != nil || entries[2].Err != nil {
 		t.Errorf("the admitted batches have the errors %v and %v", entries[0].Err, entries[2].Err)
 	}
-	if fmt.Sprint(calls) != "[0 2 2]" {
-		t.Errorf("Admit was called for %v, want [0 2 2]", calls)
+	if want := []int64{0, 2, 2}; !slices.Equal(calls, want) { // the rejected batch takes no offset
+		t.Errorf("Admit was called for the base offsets %v, want %v", calls, want)
 	}
 	verbatim := func(epoch, admitted int32) error {
 		b := makeBatch(t, "v")
@@ -245,7 +246,7 @@ func TestReset(t *testing.T) {
 		if g.StartOffset() != first || g.EndOffset() != first+int64(len(want)) {
 			t.Fatalf("the log is from %d to %d, want %d to %d", g.StartOffset(), g.EndOffset(), first, first+int64(len(want)))
 		}
-		if got := readValues(t, g, first); fmt.Sprint(got) != fmt.Sprint(want) {
+		if got := readValues(t, g, first); !slices.Equal(got, want) {
 			t.Fatalf("the %d records are not those that were appended", len(want))
 		}
 		if _, err := g.Read(first-1, nil, 1); !errors.Is(err, ErrOffsetOutOfRange) {
@@ -500,18 +501,23 @@ func TestObserveEpochs(t *testing.T) {
 		stored epochCache
 		epoch  int32
 		at     int64
-		want   string
+		want   epochCache
 	}{
-		{epochCache{{3, 0}}, 3, 7, "[{3 0}]"},
-		{epochCache{{3, 0}, {5, 10}}, 5, 12, "[{3 0} {5 10}]"},
-		{epochCache{{3, 0}, {5, 10}}, 4, 10, "[{3 0} {4 10}]"}, // epoch 5 is from a failed commit
-		{epochCache{{3, 0}}, 5, 10, "[{3 0} {5 10}]"},          // the batch is newer than the snapshot
-		{epochCache{{3, 0}, {4, 2}, {5, 4}}, 4, 4, "[{3 0} {4 2}]"},
+		{stored: epochCache{{Epoch: 3, Start: 0}}, epoch: 3, at: 7,
+			want: epochCache{{Epoch: 3, Start: 0}}},
+		{stored: epochCache{{Epoch: 3, Start: 0}, {Epoch: 5, Start: 10}}, epoch: 5, at: 12,
+			want: epochCache{{Epoch: 3, Start: 0}, {Epoch: 5, Start: 10}}},
+		{stored: epochCache{{Epoch: 3, Start: 0}, {Epoch: 5, Start: 10}}, epoch: 4, at: 10,
+			want: epochCache{{Epoch: 3, Start: 0}, {Epoch: 4, Start: 10}}}, // epoch 5 is from a failed commit
+		{stored: epochCache{{Epoch: 3, Start: 0}}, epoch: 5, at: 10,
+			want: epochCache{{Epoch: 3, Start: 0}, {Epoch: 5, Start: 10}}}, // the batch is newer than the snapshot
+		{stored: epochCache{{Epoch: 3, Start: 0}, {Epoch: 4, Start: 2}, {Epoch: 5, Start: 4}}, epoch: 4, at: 4,
+			want: epochCache{{Epoch: 3, Start: 0}, {Epoch: 4, Start: 2}}},
 	} {
 		got := append(epochCache(nil), c.stored...)
 		got.observe(c.epoch, c.at)
-		if fmt.Sprint(got) != c.want {
-			t.Errorf("stored %v, batch of epoch %d at %d: got %v, want %s", c.stored, c.epoch, c.at, got, c.want)
+		if !slices.Equal(got, c.want) {
+			t.Errorf("stored %+v, batch of epoch %d at %d: got %+v, want %+v", c.stored, c.epoch, c.at, got, c.want)
 		}
 	}
 }

@@ -2,7 +2,6 @@ package segstore
 
 import (
 	"errors"
-	"fmt"
 	"testing"
 	"time"
 
@@ -122,9 +121,14 @@ func TestLocalReserve(t *testing.T) {
 				r.fill(test.value) // a restart must not let the backlog into the reserve
 			}
 			backlog := r.Log(pid(1))
-			got := fmt.Sprint(backlog.Condition() == Full, r.local().Condition() == Ready, r.IsFull(), backlog.StartOffset())
-			if want := "true true true 0"; got != want {
-				t.Errorf("backlog full, local stream ready, store full, start of the backlog: got %s, want %s", got, want)
+			type outcome struct {
+				backlog, local Condition
+				storeIsFull    bool
+				backlogStart   int64
+			}
+			got := outcome{backlog: backlog.Condition(), local: r.local().Condition(), storeIsFull: r.IsFull(), backlogStart: backlog.StartOffset()}
+			if want := (outcome{backlog: Full, local: Ready, storeIsFull: true, backlogStart: 0}); got != want {
+				t.Errorf("got %+v, want %+v", got, want)
 			}
 			backlog.Release(backlog.EndOffset())
 			r.clock.advance(time.Minute)

@@ -29,7 +29,7 @@ func TestAppendReadReopen(t *testing.T) {
 		t.Helper()
 		for p, values := range want {
 			g := s.Log(metadata.PartitionID{Stream: "a", Partition: p})
-			if got := readValues(t, g, 0); fmt.Sprint(got) != fmt.Sprint(values) {
+			if got := readValues(t, g, 0); !slices.Equal(got, values) {
 				t.Fatalf("partition %d: got %d records, want %d", p, len(got), len(values))
 			}
 		}
@@ -183,7 +183,7 @@ func TestTruncate(t *testing.T) {
 	check := func() {
 		t.Helper()
 		for _, from := range []int{0, 5, 20, len(want) - 1} {
-			if got := readValues(t, s.Log(id), int64(from)); fmt.Sprint(got) != fmt.Sprint(want[from:]) {
+			if got := readValues(t, s.Log(id), int64(from)); !slices.Equal(got, want[from:]) {
 				t.Fatalf("from %d: got %d records %.80v…, want %d", from, len(got), got, len(want)-from)
 			}
 		}

@@ -1,10 +1,11 @@
 package segstore
 
 import (
-	"fmt"
+	"slices"
 	"testing"
 
 	"cistern/gossip/base/await"
+	"cistern/gossip/metadata"
 	"cistern/segstore/vfs/vfstest"
 )
 
@@ -32,7 +33,7 @@ func TestLostSyncsMakeUnclean(t *testing.T) {
 			after := p.Crash(1, vfstest.Tear{Sector: 4096, Unsynced: vfstest.Lost})
 			for range 2 {
 				s := openStore(t, crashConfig(after))
-				if got := fmt.Sprint(s.Unclean()); got != "[a/0 a/1]" {
+				if got := s.Unclean(); !slices.Equal(got, []metadata.PartitionID{pid(0), pid(1)}) {
 					t.Errorf("unclean %v, want both", got)
 				}
 				s.Close()

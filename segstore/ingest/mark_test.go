@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -26,23 +25,23 @@ func TestBatchesByClock(t *testing.T) {
 	}
 	for name, tc := range map[string]struct {
 		records []batch.Record
-		want    []string // record count and clock of each batch
+		want    []markedBatch
 	}{
-		"clock set": {[]batch.Record{record(0, 5, ""), record(0, 6, ""), record(0, 7, "")}, []string{"3"}},
+		"clock set": {[]batch.Record{record(0, 5, ""), record(0, 6, ""), record(0, 7, "")}, []markedBatch{{records: 3}}},
 		"clock not set": {[]batch.Record{record(1000, 5000, "b"), record(1100, 5100, "b"), record(1200, 5199, "b")},
-			[]string{"3 clock 1"}},
+			[]markedBatch{{records: 3, clock: 1}}},
 		"set after two records": {[]batch.Record{record(1000, 5000, "b"), record(1100, 5100, "b"), record(1200, 9*hour, "")},
-			[]string{"2 clock 1", "1"}},
+			[]markedBatch{{records: 2, clock: 1}, {records: 1}}},
 		"set, but still marked as not set for two records": {[]batch.Record{record(1000, 5000, "b"), record(1100, 9*hour, "b"), record(1200, 9*hour+100, "b"), record(1300, 9*hour+200, "")},
-			[]string{"1 clock 1", "2 clock 2", "1"}},
+			[]markedBatch{{records: 1, clock: 1}, {records: 2, clock: 2}, {records: 1}}},
 		"no longer set": {[]batch.Record{record(0, 9*hour, ""), record(1100, 1100, "b"), record(1200, 1200, "b")},
-			[]string{"1", "2 clock 1"}},
+			[]markedBatch{{records: 1}, {records: 2, clock: 1}}},
 		"slow deviation": {[]batch.Record{record(1000, 1000, "b"), record(2000, 2100, "b"), record(3000, 3200, "b"), record(4000, 4300, "b")},
-			[]string{"2 clock 1", "2 clock 2"}},
+			[]markedBatch{{records: 2, clock: 1}, {records: 2, clock: 2}}},
 		"alternating with a set clock": {[]batch.Record{record(1000, 5000, "b"), record(0, 9*hour, ""), record(1100, 5099, "b"), record(0, 9*hour, ""), record(1200, 9*hour, "b")},
-			[]string{"1 clock 1", "1", "1 clock 1", "1", "1 clock 2"}},
+			[]markedBatch{{records: 1, clock: 1}, {records: 1}, {records: 1, clock: 1}, {records: 1}, {records: 1, clock: 2}}},
 		"one late record with the old mark": {[]batch.Record{record(0, 9*hour, ""), record(1100, 9*hour, "b"), record(0, 9*hour, "")},
-			[]string{"1", "1 clock 1", "1"}},
+			[]markedBatch{{records: 1}, {records: 1, clock: 1}, {records: 1}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -62,15 +61,20 @@ func TestBatchesByClock(t *testing.T) {
 					t.Fatal(err)
 				}
 				if got := marksOf(t, batches); !slices.Equal(got, tc.want) {
-					t.Errorf("got batches %q, want %q", got, tc.want)
+					t.Errorf("got batches %+v, want %+v", got, tc.want)
 				}
 			})
 		})
 	}
 }
 
+type markedBatch struct {
+	records int
+	clock   int16 // the number of its clock; 0 if the clock was set
+}
+
 // marksOf returns the record count and clock of each batch, and checks that the records are in order.
-func marksOf(t *testing.T, batches []byte) (marks []string) {
+func marksOf(t *testing.T, batches []byte) (marks []markedBatch) {
 	t.Helper()
 	n := 0
 	for len(batches) > 0 {
@@ -82,12 +86,13 @@ func marksOf(t *testing.T, batches []byte) (marks []string) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		mark := fmt.Sprint(h.Count)
-		if id, ok := h.ClockID(); ok {
-			mark += fmt.Sprintf(" clock %d", id.Number)
+		mark := markedBatch{records: int(h.Count)}
+		id, hasClock := h.ClockID()
+		if hasClock {
+			mark.clock = id.Number
 		}
-		if h.ClockUnset() != strings.Contains(mark, "clock") {
-			t.Fatalf("batch with %s records: ClockUnset does not match its ClockID: %+v", mark, h)
+		if h.ClockUnset() != hasClock {
+			t.Fatalf("ClockUnset does not match the batch's ClockID: %+v", h)
 		}
 		marks, batches = append(marks, mark), rest
 		for r, err := range batch.Records(encoded, 1<<20) {

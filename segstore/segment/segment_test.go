@@ -2,7 +2,6 @@ package segment
 
 import (
 	"bytes"
-	"fmt"
 	"math/rand/v2"
 	"reflect"
 	"slices"
@@ -37,12 +36,15 @@ func build(h Header, image []byte, sizes ...int) (positions []int64) {
 	return positions
 }
 
-func scan(t *testing.T, image []byte, h Header, seqEnd uint64) (seqs []uint64, damage []string, end int64) {
+// seqRange is a range of commits, by sequence number.
+type seqRange struct{ first, last uint64 }
+
+func scan(t *testing.T, image []byte, h Header, seqEnd uint64) (seqs []uint64, damage []seqRange, end int64) {
 	t.Helper()
 	end, err := Scan(bytes.NewReader(image), h, seqEnd, func(c Commit) error {
 		seqs = append(seqs, c.Seq)
 		return nil
-	}, func(d *Damage) { damage = append(damage, fmt.Sprint(d.FirstSeq, "-", d.LastSeq)) })
+	}, func(d *Damage) { damage = append(damage, seqRange{first: d.FirstSeq, last: d.LastSeq}) })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +60,7 @@ func TestScanDamaged(t *testing.T) {
 		damage func(image []byte, at []int64)
 		seqEnd uint64
 		want   []uint64
-		lost   []string
+		lost   []seqRange
 	}{
 		{name: "undamaged", want: []uint64{100, 101, 102, 103, 104}},
 		{name: "last commit missing", damage: func(m []byte, at []int64) { clear(m[at[4]:]) }, want: []uint64{100, 101, 102, 103}},
@@ -69,11 +71,11 @@ func TestScanDamaged(t *testing.T) {
 		{name: "bit flipped in a frame header of the last commit", damage: func(m []byte, at []int64) { m[at[4]+CommitHeaderLen+9] ^= 0x80 }, want: []uint64{100, 101, 102, 103}},
 		{name: "first commit missing", damage: func(m []byte, at []int64) { clear(m[at[0]:]) }},
 		{name: "bit flipped in the middle", damage: func(m []byte, at []int64) { m[at[1]+4000] ^= 4 },
-			want: []uint64{100, 101, 102, 103, 104}, lost: []string{"101-101"}},
+			want: []uint64{100, 101, 102, 103, 104}, lost: []seqRange{{first: 101, last: 101}}},
 		{name: "two commits missing in the middle", damage: func(m []byte, at []int64) { clear(m[at[1]:at[3]]) },
-			want: []uint64{100, 103, 104}, lost: []string{"101-102"}},
+			want: []uint64{100, 103, 104}, lost: []seqRange{{first: 101, last: 102}}},
 		{name: "payloads of the last two commits damaged", damage: func(m []byte, at []int64) { m[at[3]+5000] ^= 4; m[at[4]+64] ^= 4 },
-			want: []uint64{100, 101, 102, 103}, lost: []string{"103-103"}},
+			want: []uint64{100, 101, 102, 103}, lost: []seqRange{{first: 103, last: 103}}},
 		{name: "limited by seqEnd", seqEnd: 103, want: []uint64{100, 101, 102}},
 		{name: "a gap up to seqEnd", seqEnd: 103, damage: func(m []byte, at []int64) { clear(m[at[2] : at[2]+4096]) },
 			want: []uint64{100, 101}},
@@ -86,7 +88,7 @@ func TestScanDamaged(t *testing.T) {
 			}
 			seqs, lost, _ := scan(t, image, h, c.seqEnd)
 			if !reflect.DeepEqual(seqs, c.want) || !reflect.DeepEqual(lost, c.lost) {
-				t.Errorf("commits %v, lost %v; want %v, %v", seqs, lost, c.want, c.lost)
+				t.Errorf("commits %v, lost %+v; want %v, %+v", seqs, lost, c.want, c.lost)
 			}
 		})
 	}

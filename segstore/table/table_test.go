@@ -278,15 +278,16 @@ func TestPutAll(t *testing.T) {
 			t.Errorf("change %d: %v, want %v", i, changes[i].Err, want)
 		}
 	}
-	if got := fmt.Sprint(slices.Sorted(maps.Keys(content(g.table)))); got != "[a ab b]" {
-		t.Errorf("got keys %s, want [a ab b]", got)
+	if got, want := slices.Sorted(maps.Keys(content(g.table))), []string{"a", "ab", "b"}; !slices.Equal(got, want) {
+		t.Errorf("got the keys %q, want %q", got, want)
 	}
-	var got string
+	type row struct{ key, value string }
+	var got []row
 	for k, v := range g.table.Range("a") {
-		got += k + string(v) + " "
+		got = append(got, row{key: k, value: string(v)})
 	}
-	if got != "a2 ab3 " {
-		t.Errorf("got %q for the prefix a, want a2 ab3", got)
+	if want := []row{{key: "a", value: "2"}, {key: "ab", value: "3"}}; !slices.Equal(got, want) {
+		t.Errorf("got %+v for the prefix a, want %+v", got, want)
 	}
 	g.table.PutAll(await.Context(t), []Change{{Key: "ab"}})
 	for k := range g.table.Range("ab") {
