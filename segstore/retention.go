@@ -24,14 +24,17 @@ import (
 //
 //  1. Records are deleted by advancing their log's start offset (deleteBelow). A log only ever loses its oldest records.
 //  2. A file is freed once each of its records is deleted or has a copy in a pack. A pack is then removed. A segment's
-//     file, called a slot, goes back to the pool and is overwritten by a later segment.
+//     file, called a slot, goes back to the pool (pool.go) and is overwritten by a later segment.
+//
+// The journal also holds state entries: small values such as the logs' start offsets and the drain's cursors. Each
+// segment begins with a snapshot of them, from which Open recovers.
 //
 // # What may be deleted
 //
 // A record is released once nobody depends on it (Log.Released): the upstream has acknowledged it, or its table has a
-// newer value. In a stream that is never drained, every committed record is released unless it is pinned. To delete a
-// record that is not released is to drop it. That loses data, so it happens only if the stream's config asks for it,
-// and it is counted and logged. Three rules (deleteRule) say what may be deleted:
+// newer value. In a stream that is never drained, every committed record is released unless Log.Pin holds it. To
+// delete a record that is not released is to drop it. That loses data, so it happens only if the stream's config asks
+// for it, and it is counted and logged. Three rules (deleteRule) say what may be deleted:
 //
 //	                      released records    other records
 //	allowExpired          once expired        once expired, if the stream has DropUndrained

@@ -210,10 +210,7 @@ func (s *Store) listLiveInAnyLane() {
 func (ln *lane) liveSegments() []byte {
 	snap := snapshot{Lane: ln.index + 1, From: logKeys, To: logKeys}
 	snap.Live, snap.Last = ln.store.segments.live()
-	b, err := appendSnapshot(nil, snap)
-	if err != nil {
-		return nil
-	}
+	b, _ := appendSnapshot(nil, snap) // nil on error, and the commit goes without the list
 	return b
 }
 
@@ -251,15 +248,12 @@ func completeFrom(parts []snapshotPart) (from int, ok bool) {
 			wrapped = false
 			need = p.to
 		}
-		if wrapped && p.from <= need {
+		// Going backward, the parts reach the first key, wrap around to the last, and have to come down to where the
+		// newest one ends. If that is the last key, there is nothing to wrap around to.
+		if p.from <= need && (wrapped || need == "") {
 			return i, true
 		}
-		if p.from == "" {
-			wrapped = true
-			if need == "" {
-				return i, true
-			}
-		}
+		wrapped = wrapped || p.from == ""
 	}
 	return 0, false
 }
