@@ -22,7 +22,7 @@ import (
 // share. A segment is sealed once the lane has moved on to the next. The repacker may later copy the record to a pack,
 // a compressed file of one log. Deletion therefore has two steps:
 //
-//  1. Records are deleted by advancing their log's start offset (deleteBelow). A log only ever loses its oldest records.
+//  1. Records are deleted by advancing their log's start offset (deleteBelow), so always oldest first.
 //  2. A file is freed once each of its records is deleted or has a copy in a pack. A pack is then removed. A segment's
 //     file, called a slot, goes back to the pool (pool.go) and is overwritten by a later segment.
 //
@@ -34,7 +34,7 @@ import (
 // A record is released once nobody depends on it (Log.Released): the upstream has acknowledged it, or its table has a
 // newer value. In a stream that is never drained, every committed record is released unless Log.Pin holds it. To
 // delete a record that is not released is to drop it. That loses data, so it happens only if the stream's config asks
-// for it, and it is counted and logged. Three rules (deleteRule) say what may be deleted:
+// for it, and it is counted and logged. Three main rules (deleteRule) say what may be deleted:
 //
 //	                      released records    other records
 //	allowExpired          once expired        once expired, if the stream has DropUndrained
@@ -53,10 +53,10 @@ import (
 //
 //   - Store.Run calls applyRetention, which frees the expired and the repacked files of each lane, oldest first.
 //   - expiry.go, mostly on a goroutine of its own, enforces the time limit of allowExpired more precisely: it deletes
-//     records within seconds, even in the middle of a file. It leaves their segments to applyRetention (reviewExpired).
+//     records within a minute, even in the middle of a file. It leaves their segments to applyRetention (reviewExpired).
 //   - A lane that needs a slot frees files itself, in the middle of a commit; see space.go.
 //
-// Each holds Store.reclaimMu from the decision to the deletion. The lock order is lane.writeMu, repacker.lock,
+// Each holds Store.reclaimMu from its final check to the deletion. The lock order is lane.writeMu, repacker.lock,
 // reclaimMu, Log.mu. A commit may thus be waiting for reclaimMu, so its holder must never wait for a commit.
 //
 // # What is durable when
