@@ -50,12 +50,12 @@ func (r *tornRoll) append(size int) {
 
 // roll appends records until one lands in a new segment, and returns the files of both segments.
 func (r *tornRoll) roll(size int) (sealed, begun string) {
-	l := r.s.Log(pid(0)).lane
-	slot := l.slot
-	for l.slot == slot {
+	ln := r.s.Log(pid(0)).lane
+	slot := ln.slot
+	for ln.slot == slot {
 		r.append(size)
 	}
-	return r.s.pool.path(slot), r.s.pool.path(l.slot)
+	return r.s.pool.path(slot), r.s.pool.path(ln.slot)
 }
 
 // cutPower stops the store abruptly. The disk keeps all writes unless the test calls lose.
@@ -82,7 +82,7 @@ func (r *tornRoll) lose(path string, from, to int64) {
 func (r *tornRoll) restore(before *vfstest.PowerCut, path string, from, to int64) {
 	r.t.Helper()
 	old := make([]byte, to-from)
-	err := readSlot(before, path, func(f vfs.File, _ int64) error {
+	err := withFile(before, path, func(f vfs.File, _ int64) error {
 		_, err := f.ReadAt(old, from)
 		return err
 	})
@@ -153,13 +153,13 @@ func TestTornSegmentBehindOldFooterStaysHidden(t *testing.T) {
 	r := newTornRoll(t)
 	first, _ := r.roll(100)
 	r.s.Log(pid(0)).Release(int64(len(r.confirmed)))
-	if !r.s.freeOldest(0, releasedBelow) {
+	if !r.s.freeOldest(0, allowReleased) {
 		t.Fatal("the first segment was not freed")
 	}
 	// cutRollIntoFirst returns the disk as it was before the first commit in that slot.
 	cutRollIntoFirst := func() (before *vfstest.PowerCut) {
 		r.disk.BeforeEach(func(op string, crash vfstest.Crash) {
-			if l := r.s.Log(pid(0)).lane; before == nil && op == "write "+first && l.pos == 0 && r.s.pool.path(l.slot) == first {
+			if ln := r.s.Log(pid(0)).lane; before == nil && op == "write "+first && ln.pos == 0 && r.s.pool.path(ln.slot) == first {
 				before = crash(0, vfstest.Tear{Unsynced: vfstest.Kept})
 			}
 		})
@@ -186,7 +186,7 @@ func TestSegmentOutlivesTheNextOne(t *testing.T) {
 	_, second := r.roll(largeValue)
 	r.roll(largeValue)
 	r.s.Log(pid(0)).Release(int64(len(r.confirmed)))
-	if !r.s.freeOldest(0, releasedBelow) {
+	if !r.s.freeOldest(0, allowReleased) {
 		t.Fatal("the second segment was not freed")
 	}
 	for begun := ""; begun != second; {

@@ -44,8 +44,8 @@ func (s *Store) expire() {
 	cursorsAreExact := s.opened.Clean && s.unreplicated.Load()
 	mayDrop := cursorsAreExact || s.clock.since(s.clock.ageBase) >= dropInterval
 	clock := s.ageClock()
-	for _, g := range s.Logs() {
-		if g.expire(clock, mayDrop) {
+	for _, l := range s.Logs() {
+		if l.expire(clock, mayDrop) {
 			mustSave = true
 		}
 	}
@@ -128,8 +128,8 @@ func (l *Log) expireBelow(limit func() int64, isExpired func(segment.Arrival) bo
 		return false
 	}
 	l.markSegments(last)
-	dropped := l.dropBelow(last.Next, last.Arrival.Age())
-	s.logDropped(l, dropped)
+	dropped := l.deleteBelow(last.Next, last.Arrival.Age())
+	l.warnDropped(dropped)
 	return dropped > 0
 }
 

@@ -61,7 +61,7 @@ func TestSyncErrorFailsLane(t *testing.T) {
 			}
 			check := func() {
 				t.Helper()
-				if got := readValues(t, g, 0); fmt.Sprint(got) != fmt.Sprint(confirmed) {
+				if got := readValues(t, g, 0); !slices.Equal(got, confirmed) {
 					t.Fatalf("read %v, want %v", got, confirmed)
 				}
 			}
@@ -99,7 +99,7 @@ func TestDeadDiskStaysFailed(t *testing.T) {
 	if err := appendValue(s, g, t, "again"); err != nil {
 		t.Fatalf("append after the disk came back: %v", err)
 	}
-	if got := readValues(t, g, 0); fmt.Sprint(got) != "[kept again]" {
+	if got := readValues(t, g, 0); !slices.Equal(got, []string{"kept", "again"}) {
 		t.Errorf("read %v, want kept and again", got)
 	}
 }
@@ -231,7 +231,7 @@ func TestFullDisk(t *testing.T) {
 			}
 			before := len(confirmed)
 			g.Release(int64(before) - 3) // the uplink is back
-			s.retain()
+			s.applyRetention()
 			s.reopenLanes()
 			if g.Condition() != Ready {
 				t.Fatal("the lane is still full after its records were drained")
@@ -377,7 +377,7 @@ func TestLostSnapshot(t *testing.T) {
 	if d := s.Damage(); len(d) == 0 {
 		t.Error("no damage is reported, want the lost commit")
 	}
-	if got := readValues(t, s.Log(quiet.Partition()), 0); fmt.Sprint(got) != "[old]" {
+	if got := readValues(t, s.Log(quiet.Partition()), 0); !slices.Equal(got, []string{"old"}) {
 		t.Errorf("partition 2 has %v, want [old]", got)
 	}
 	read, lost := 0, int64(0)
@@ -415,13 +415,13 @@ func TestUnknownPartitionIsKept(t *testing.T) {
 	s.mu.Lock()
 	delete(s.refs, g.ref)
 	s.mu.Unlock()
-	if s.free(seg, releasedBelow) {
+	if s.freeSegment(seg, allowReleased) {
 		t.Error("a segment with batches of an unknown partition was freed")
 	}
 	s.mu.Lock()
 	s.refs[g.ref] = g
 	s.mu.Unlock()
-	if !s.free(seg, releasedBelow) {
+	if !s.freeSegment(seg, allowReleased) {
 		t.Error("a segment with drained batches of a known partition was not freed")
 	}
 }

@@ -15,6 +15,30 @@ import (
 	"cistern/segstore/vfs"
 )
 
+// This file implements the write path. A lane is the journal of one priority class. A sync is slow even if it has little
+// to write, so the lane writes all that has been queued since the last one as a single commit, for all of its logs.
+//
+// # The path of an entry
+//
+//  1. Submit queues a Group of entries, and wakes the lane's goroutine (run). That may wait briefly for more groups
+//     (delay.go), and then takes the whole queue.
+//  2. Each entry is staged (stage.go): it is checked, gets its offset, and is encoded into the open commit, a buffer in
+//     memory. If the active segment is full, the commit so far is flushed and the lane rolls to a new segment (roll.go).
+//     That may mean finding space first (space.go). Rejecting an entry does not affect the others, except that
+//     ErrFull also rejects the later ones of its space class.
+//  3. flush fills the last page with changed state entries, and writes and syncs the commit. Followers may fetch its
+//     batches meanwhile, so that their syncs overlap with this one.
+//  4. The logs' end offsets advance (publish.go), and each group's Done is called.
+//
+// A commit is written only after the previous one is synced. Open relies on that to tell a power failure, which can tear
+// only the last commit, from a disk that has lost data.
+//
+// # When a write fails
+//
+// After a failed write or sync, it is unknown what the device holds, and a second sync could succeed even though the
+// data was lost. So the commit is not retried. Its entries fail and are taken out of their logs (undo), and the lane
+// rejects everything (markFailed) until Run has read the active segment back and started a new one (repair).
+
 // Entry is a single operation on a log: an append of one batch, a truncation or a reset.
 type Entry struct {
 	Log   *Log
@@ -61,9 +85,9 @@ type Group struct {
 }
 
 // lane is one journal: a chain of segments and the goroutine that writes them. It is shared by submitters,
-// that goroutine, Store.Run and readers. The lock order is writeMu, then activeMu. No other lock may be
-// acquired while holding queueMu. Open initializes the lane before starting the goroutine, so the methods in
-// recover.go need no locking.
+// that goroutine, Store.Run and readers. It has three locks, so that neither submitters (queueMu) nor readers
+// (activeMu) wait for a sync. The lock order is writeMu, then activeMu. No other lock may be acquired while holding
+// queueMu. Open initializes the lane before starting the goroutine, so the methods in recover.go need no locking.
 type lane struct {
 	store   *Store
 	index   uint8
@@ -120,71 +144,29 @@ type lane struct {
 // stagedEntry is an entry that has been added to the open commit but not yet synced.
 type stagedEntry struct {
 	entry     *Entry
-	next      int64
+	next      int64 // the log's end offset after the entry
 	epoch     int32
 	times     segment.Times
-	pos       int64
+	pos       int64 // of its frame in the segment
 	frameSize int
 }
-
-// maxRetainedEncoderBytes is the size of the largest buffer that a lane retains between commits.
-const maxRetainedEncoderBytes = 2 << 20
 
 func newLane(s *Store, index uint8) *lane {
 	return &lane{store: s, index: index, signal: make(chan struct{}, 1), done: make(chan struct{}), activeIndex: segment.Index{}}
 }
 
+// isUsed reports whether the lane has any segments. A lane takes no space until its first commit.
+func (ln *lane) isUsed() bool { return ln.firstNeeded.Load() > 0 }
+
+// hasFreshSegment reports whether the lane has started a segment whose first commit is still to be written. ln.writeMu
+// must be held.
+func (ln *lane) hasFreshSegment() bool { return ln.file != nil && ln.pos == 0 }
+
+// ---- Submitting ----
+
 // Submit queues a group on its lane. All entries must belong to the same lane. Submit never blocks, so
 // callers must limit how much they submit. Errors are reported in each entry's Err; see [Store.Commit].
-func (s *Store) Submit(g *Group) {
-	if !g.Entries[0].Log.lane.submit(g) {
-		fail(g, ErrClosed)
-		g.Done(g)
-	}
-}
-
-// Barrier returns a channel that is closed once everything that has been submitted for the log is on disk or has failed.
-// It writes nothing itself.
-func (l *Log) Barrier() <-chan struct{} {
-	done := make(chan struct{})
-	if !l.lane.submit(&Group{Done: func(*Group) { close(done) }}) {
-		close(done)
-	}
-	return done
-}
-
-// submit queues a group, or returns false if the lane has stopped. It acquires l.queueMu.
-func (l *lane) submit(g *Group) bool {
-	l.queueMu.Lock()
-	stopped := l.stopped
-	if !stopped {
-		if g.Delay > 0 {
-			g.due = time.Now().Add(g.Delay)
-		}
-		l.queue = append(l.queue, g)
-	}
-	l.queueMu.Unlock()
-	switch {
-	case stopped:
-		return false
-	case g.Delay > 0:
-		time.AfterFunc(g.Delay, l.wake)
-	default:
-		l.wake()
-	}
-	return true
-}
-
-// wake wakes the lane's goroutine.
-func (l *lane) wake() { chans.Wake(l.signal) }
-
-// isDue reports whether a queued group's delay has expired or the lane is stopping. It acquires l.queueMu.
-func (l *lane) isDue() bool {
-	l.queueMu.Lock()
-	defer l.queueMu.Unlock()
-	now := time.Now()
-	return l.stopped || slices.ContainsFunc(l.queue, func(g *Group) bool { return !g.due.After(now) })
-}
+func (s *Store) Submit(g *Group) { g.Entries[0].Log.lane.submit(g) }
 
 // Commit submits entries for one lane, waits until they are on disk, and returns them along with the first
 // error.
@@ -193,10 +175,7 @@ func (l *lane) isDue() bool {
 // also fail with [ErrTooLarge], [ErrWrongOffset], [ErrWrongEpoch], [ErrEpochSpent] or [batch.ErrMalformed],
 // and a truncation or reset with [ErrOffsetOutOfRange]. Other errors come from the file system.
 func (s *Store) Commit(entries ...Entry) ([]Entry, error) {
-	done := make(chan struct{})
-	g := &Group{Entries: entries, Done: func(*Group) { close(done) }}
-	s.Submit(g)
-	<-done
+	<-entries[0].Log.lane.submitAndNotify(&Group{Entries: entries})
 	for i := range entries {
 		if entries[i].Err != nil {
 			return entries, entries[i].Err
@@ -205,29 +184,80 @@ func (s *Store) Commit(entries ...Entry) ([]Entry, error) {
 	return entries, nil
 }
 
-func fail(g *Group, err error) {
-	for i := range g.Entries {
-		g.Entries[i].Err = err
+// Barrier returns a channel that is closed once everything that has been submitted for the log is on disk or has failed.
+// It writes nothing itself.
+func (l *Log) Barrier() <-chan struct{} { return l.lane.submitAndNotify(&Group{}) }
+
+// save makes a state change durable with the next commit. The caller must not hold any lock.
+func (ln *lane) save(c *change) error {
+	<-ln.submitAndNotify(&Group{change: c})
+	return c.err
+}
+
+// submitAndNotify is like submit, but returns a channel that is closed when the group is done. It sets g.Done.
+func (ln *lane) submitAndNotify(g *Group) <-chan struct{} {
+	done := make(chan struct{})
+	g.Done = func(*Group) { close(done) }
+	ln.submit(g)
+	return done
+}
+
+// submit queues a group. If the lane has stopped, it fails the group with ErrClosed and calls Done itself. It acquires
+// ln.queueMu.
+func (ln *lane) submit(g *Group) {
+	ln.queueMu.Lock()
+	stopped := ln.stopped
+	if !stopped {
+		if g.Delay > 0 {
+			g.due = time.Now().Add(g.Delay)
+		}
+		ln.queue = append(ln.queue, g)
+	}
+	ln.queueMu.Unlock()
+	switch {
+	case stopped:
+		g.fail(ErrClosed)
+	case g.Delay > 0:
+		time.AfterFunc(g.Delay, ln.wake) // an earlier commit takes the group along
+	default:
+		ln.wake()
 	}
 }
 
+// fail completes a group that was never queued.
+func (g *Group) fail(err error) {
+	for i := range g.Entries {
+		g.Entries[i].Err = err
+	}
+	if g.change != nil {
+		g.change.err = err
+	}
+	g.Done(g)
+}
+
+// wake wakes the lane's goroutine.
+func (ln *lane) wake() { chans.Wake(ln.signal) }
+
+// ---- The lane's goroutine ----
+
 // run is the lane's goroutine. It repeatedly commits all queued groups together until stop is called.
-func (l *lane) run() {
-	defer close(l.done)
+func (ln *lane) run() {
+	defer close(ln.done)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	for range l.signal {
-		if !l.isDue() {
-			continue
+	for range ln.signal {
+		if !ln.isDue() {
+			continue // each delayed group has a timer that signals again
 		}
-		l.awaitGroups(timer)
-		l.queueMu.Lock()
-		groups := l.queue
-		stopped := l.stopped
-		l.queue = nil
-		l.queueMu.Unlock()
+		ln.awaitGroups(timer)
+		// Reading both under one lock ensures that no group is left in the queue when the goroutine exits.
+		ln.queueMu.Lock()
+		groups := ln.queue
+		stopped := ln.stopped
+		ln.queue = nil
+		ln.queueMu.Unlock()
 		if len(groups) > 0 {
-			l.commitAll(groups)
+			ln.commitAll(groups)
 		}
 		if stopped {
 			return
@@ -235,190 +265,102 @@ func (l *lane) run() {
 	}
 }
 
+// isDue reports whether a queued group's delay has expired or the lane is stopping. It acquires ln.queueMu.
+func (ln *lane) isDue() bool {
+	ln.queueMu.Lock()
+	defer ln.queueMu.Unlock()
+	now := time.Now()
+	return ln.stopped || slices.ContainsFunc(ln.queue, func(g *Group) bool { return !g.due.After(now) })
+}
+
 // commitAll commits groups, calls their Done functions with no lock held, and updates the group commit delay.
-func (l *lane) commitAll(groups []*Group) {
+func (ln *lane) commitAll(groups []*Group) {
 	began := time.Now()
 	several := severalSources(groups)
-	l.commit(groups)
+	ln.commit(groups)
 	for _, g := range groups {
 		g.Done(g)
 	}
-	if several {
+	if several { // a single source has nobody to wait for; see CommitDelay
 		now := time.Now()
-		queued, _ := l.queued()
-		l.delay.Ended(len(groups)+queued, now.Sub(began), now)
+		queued, _ := ln.queued()
+		ln.delay.Ended(len(groups)+queued, now.Sub(began), now)
 	}
 }
 
 // stop waits until the queued groups are done and the goroutine has exited. The caller must not hold any
 // lock.
-func (l *lane) stop() {
-	l.queueMu.Lock()
-	l.stopped = true
-	l.queueMu.Unlock()
-	l.wake()
-	<-l.done
+func (ln *lane) stop() {
+	ln.queueMu.Lock()
+	ln.stopped = true
+	ln.queueMu.Unlock()
+	ln.wake()
+	<-ln.done
 }
 
-// save makes a state change durable with the next commit. The caller must not hold any lock.
-func (l *lane) save(c *change) error {
-	done := make(chan struct{})
-	if !l.submit(&Group{change: c, Done: func(*Group) { close(done) }}) {
-		return ErrClosed
-	}
-	<-done
-	return c.err
-}
+// ---- Committing ----
 
-// commit writes groups in as few commits as possible. It acquires l.writeMu.
-func (l *lane) commit(groups []*Group) {
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	var rejected [forState]error // by space class; after ErrFull, later entries are rejected too, to preserve each log's order
+// maxRetainedEncoderBytes is the size of the largest buffer that a lane retains between commits.
+const maxRetainedEncoderBytes = 2 << 20
+
+// commit writes groups in as few commits as possible. It acquires ln.writeMu.
+func (ln *lane) commit(groups []*Group) {
+	ln.writeMu.Lock()
+	defer ln.writeMu.Unlock()
+	// After ErrFull, the later entries of that space class are rejected too. A smaller batch might still fit, and would
+	// overtake the rejected one in its log.
+	var rejected [forState]error
 	for _, g := range groups {
 		if g.change != nil {
-			l.stageChange(g.change)
+			ln.stageChange(g.change)
 		}
 		for i := range g.Entries {
 			e := &g.Entries[i]
-			d := e.Log.spaceClass()
-			if e.Err = rejected[d]; e.Err == nil {
-				e.Err = l.stageOrAwaitSlot(e)
+			class := e.Log.spaceClass()
+			e.Err = rejected[class]
+			if e.Err == nil {
+				e.Err = ln.stageOrAwaitSlot(e)
 			}
 			if errors.Is(e.Err, ErrFull) {
-				rejected[d] = e.Err
+				rejected[class] = e.Err
 			}
 		}
 	}
-	l.flush()
-	if l.enc.Cap() > maxRetainedEncoderBytes && !l.begun {
-		l.enc = segment.Encoder{}
+	ln.flush()
+	// One burst must not pin a large buffer. But if begun is set, it may hold the snapshot of a fresh segment.
+	if ln.enc.Cap() > maxRetainedEncoderBytes && !ln.begun {
+		ln.enc = segment.Encoder{}
 	}
 }
 
 // stageOrAwaitSlot is like stage, but if freed slots cannot be used until the list of live segments is
-// written, it has another lane write the list, and returns ErrFull only if no lane can. l.writeMu must be
+// written, it has another lane write the list, and returns ErrFull only if no lane can. ln.writeMu must be
 // held. It is released between commits, because lanes must not wait for each other's locks.
-func (l *lane) stageOrAwaitSlot(e *Entry) error {
-	pool := l.store.pool
+func (ln *lane) stageOrAwaitSlot(e *Entry) error {
+	pool := ln.store.pool
 	for {
 		listed := pool.durableMark()
-		if err := l.stage(e); !errors.Is(err, errSlotsPending) {
+		if err := ln.stage(e); !errors.Is(err, errSlotsPending) {
 			return err
 		}
-		l.writeMu.Unlock()
-		l.store.listLiveInAnyLane()
-		l.writeMu.Lock()
-		if pool.needsLiveList() && pool.durableMark() == listed {
-			l.setFull(e.Log.spaceClass(), ErrFull)
+		// Unlocking is safe: stage has flushed the open commit before it asked for a slot.
+		ln.writeMu.Unlock()
+		ln.store.listLiveInAnyLane()
+		ln.writeMu.Lock()
+		if pool.needsLiveList() && pool.durableMark() == listed { // no lane has written a list, so trying again would not help
+			ln.setFull(e.Log.spaceClass(), ErrFull)
 			return ErrFull
 		}
 	}
 }
 
-// flush writes and syncs the open commit and notifies its logs and groups. On error, it marks the lane as
-// failed and fails every entry in the commit. l.writeMu must be held.
-func (l *lane) flush() {
-	if len(l.staged)+len(l.changes) == 0 {
-		return
-	}
-	var stateKeys []string
-	flushed := make(chan struct{})
-	l.flushDone.Store(&flushed)
-	err := l.flushes.Measure(func() (err error) {
-		stateKeys, err = l.write()
-		return err
-	})
-	l.flushDone.Store(nil)
-	close(flushed)
-	l.begun = false
-	if err != nil {
-		l.store.state.setDirty(stateKeys)
-		l.markFailed(err)
-		l.undo()
-	} else {
-		l.publish()
-	}
-	for _, p := range l.staged {
-		p.entry.Log.open = openNone
-	}
-	for _, c := range l.changes {
-		if c.err = l.failure; c.err == nil {
-			l.store.state.saved(c)
-		}
-	}
-	l.changes = nil
-	clear(l.staged)
-	l.staged = l.staged[:0]
-	clear(l.shared)
-	l.shared = l.shared[:0]
-}
-
-// write writes and syncs the open commit and returns the keys of the state entries it included. l.writeMu
-// must be held.
-func (l *lane) write() (stateKeys []string, err error) {
-	l.recordEpochs()
-	stateKeys, mark := l.appendState()
-	data := l.enc.Finish(l.seq, l.store.clock.age(), l.store.clock.Wall().UnixMilli())
-	l.shareWithFollowers(data)
-	if l.pos == 0 {
-		// Erase the footer left by the slot's previous segment.
-		if _, err := l.file.WriteAt(zeroPage, int64(l.header.SizeBytes)-segment.PageSize); err != nil {
-			return stateKeys, err
-		}
-		l.store.stats.bytesWritten.Add(segment.PageSize)
-	}
-	if _, err := l.file.WriteAt(data, l.pos); err != nil {
-		return stateKeys, err
-	}
-	if err := l.file.Sync(); err != nil {
-		return stateKeys, err
-	}
-	l.store.pool.makeSpare(mark)
-	l.store.stats.committed(len(data), len(l.staged))
-	l.store.stats.committedAt.Store(l.store.clock.age())
-	if l.pos == 0 {
-		l.register()
-	}
-	l.pos += int64(len(data))
-	l.store.activeRemaining.Store(int64(l.header.SizeBytes) - l.pos)
-	l.syncedSeq.Store(l.seq)
-	l.inDoubt.Store(false) // this commit has reused the failed one's sequence number
-	l.seq++
-	return stateKeys, nil
-}
-
-var zeroPage = make([]byte, segment.PageSize)
-
-// register adds the segment to the store once its first commit is on disk. l.writeMu must be held.
-func (l *lane) register() {
-	seg := &segmentInfo{id: l.header.ID, slot: l.slot, lane: l.index, firstSeq: l.header.FirstSeq, size: int64(l.header.SizeBytes)}
-	l.activeMu.Lock()
-	l.active = seg
-	l.activeIndex = segment.Index{}
-	l.activeMu.Unlock()
-	l.store.segments.add(seg)
-	l.store.pool.makeSpare(l.snapMark)
-	l.store.manifestDue.Store(true)
-	l.addPart(l.snapPart)
-	l.batches = 0
-}
-
-// stageChange adds a state change to the open commit. State entries may use space that is off limits to
-// records, because drain cursors must be saved before segments can be freed. l.writeMu must be held.
-func (l *lane) stageChange(c *change) {
-	if c.err = l.reserve(c.size(), forState); c.err == nil {
-		c.appendTo(&l.enc)
-		l.changes = append(l.changes, c)
-	}
-}
-
-// commitChanges commits state changes and returns the first error. l.writeMu must be held.
-func (l *lane) commitChanges(changes ...*change) error {
+// commitChanges commits state changes on the caller's goroutine, bypassing the queue, and returns the first error. It
+// also works before the lane's goroutine has started and after it has exited. ln.writeMu must be held.
+func (ln *lane) commitChanges(changes ...*change) error {
 	for _, c := range changes {
-		l.stageChange(c)
+		ln.stageChange(c)
 	}
-	l.flush()
+	ln.flush()
 	for _, c := range changes {
 		if c.err != nil {
 			return c.err
@@ -427,31 +369,135 @@ func (l *lane) commitChanges(changes ...*change) error {
 	return nil
 }
 
-// markFailed puts the lane into the failed state after a write or sync error. At that point the contents of the
-// device are unknown, and a later sync could succeed even though data was lost. l.writeMu must be held.
-func (l *lane) markFailed(cause error) {
-	l.failure = fmt.Errorf("%w: %w", ErrFailed, cause)
-	reason := fmt.Sprintf("%s: %v", slotName(l.slot), cause)
-	l.failureReason.Store(&reason)
-	l.failed.Store(true)
-	l.inDoubt.Store(true)
-	l.store.stats.failures.Add(1)
-	l.store.log.Error("journal failed: nothing is acknowledged until its tail has been read back from the device",
-		"lane", l.name(), "segment", l.header.ID, "position", l.pos, "reason", cause)
-	l.store.wake()
+// stageChange adds a state change to the open commit. State entries may use space that is off limits to
+// records, because drain cursors must be saved before segments can be freed. ln.writeMu must be held.
+func (ln *lane) stageChange(c *change) {
+	c.err = ln.reserve(c.size(), forState)
+	if c.err == nil {
+		c.appendTo(&ln.enc)
+		ln.changes = append(ln.changes, c)
+	}
 }
 
-// activeRun returns the log's batches in the active segment, starting with the one that may contain offset.
-// It acquires l.activeMu.
-func (l *lane) activeRun(ref uint32, offset int64) (run, bool) {
-	l.activeMu.RLock()
-	defer l.activeMu.RUnlock()
-	e := l.activeIndex[ref]
-	hasBatches := l.active != nil && e != nil && len(e.Refs) > 0
-	if !hasBatches {
-		return run{}, false
+// flush writes and syncs the open commit and notifies its logs and groups. On error, it marks the lane as
+// failed and fails every entry in the commit. ln.writeMu must be held.
+func (ln *lane) flush() {
+	if len(ln.staged)+len(ln.changes) == 0 {
+		return
 	}
-	if offset < e.Base || offset >= e.Next {
+	var stateKeys []string
+	flushed := make(chan struct{}) // paced readers wait for it, to leave the disk to the commit
+	ln.flushDone.Store(&flushed)
+	err := ln.flushes.Measure(func() (err error) {
+		stateKeys, err = ln.write()
+		return err
+	})
+	ln.flushDone.Store(nil)
+	close(flushed)
+	ln.begun = false
+	if err != nil {
+		ln.store.state.setDirty(stateKeys) // a later commit has to write them again
+		ln.markFailed(err)
+		ln.undo()
+	} else {
+		ln.publish()
+	}
+	for _, p := range ln.staged {
+		p.entry.Log.open = openNone
+	}
+	for _, c := range ln.changes {
+		c.err = ln.failure
+		if c.err == nil {
+			ln.store.state.saved(c)
+		}
+	}
+	ln.changes = nil
+	clear(ln.staged) // the slice is reused, and must not keep the callers' batches in memory
+	ln.staged = ln.staged[:0]
+	clear(ln.shared)
+	ln.shared = ln.shared[:0]
+}
+
+// write writes and syncs the open commit and returns the keys of the state entries it included. ln.writeMu
+// must be held.
+func (ln *lane) write() (stateKeys []string, err error) {
+	ln.recordEpochs() // before followers can fetch the batches, since their next requests are checked against the epochs
+	stateKeys, mark := ln.appendState()
+	data := ln.enc.Finish(ln.seq, ln.store.clock.age(), ln.store.clock.Wall().UnixMilli())
+	ln.shareWithFollowers(data)
+	if ln.pos == 0 {
+		// Erase the footer left by the slot's previous segment. Open goes by the footer, and would take the slot for
+		// that segment.
+		if _, err := ln.file.WriteAt(zeroPage, int64(ln.header.SizeBytes)-segment.PageSize); err != nil {
+			return stateKeys, err
+		}
+		ln.store.stats.bytesWritten.Add(segment.PageSize)
+	}
+	if _, err := ln.file.WriteAt(data, ln.pos); err != nil {
+		return stateKeys, err
+	}
+	if err := ln.file.Sync(); err != nil {
+		return stateKeys, err
+	}
+
+	// The commit is durable. Nothing above has advanced pos or seq, so a failed commit leaves no gap in the sequence.
+	ln.store.pool.makeSpare(mark) // if it had a list of live segments, the slots that it omits may be overwritten
+	ln.store.stats.committed(len(data), len(ln.staged))
+	ln.store.stats.committedAt.Store(ln.store.clock.age())
+	if ln.pos == 0 {
+		ln.register()
+	}
+	ln.pos += int64(len(data))
+	ln.store.activeRemaining.Store(int64(ln.header.SizeBytes) - ln.pos)
+	ln.syncedSeq.Store(ln.seq)
+	ln.inDoubt.Store(false) // this commit has reused the failed one's sequence number
+	ln.seq++
+	return stateKeys, nil
+}
+
+var zeroPage = make([]byte, segment.PageSize)
+
+// register adds the segment to the store once its first commit is on disk. Before that, its snapshot could still be
+// lost, so it neither makes freed slots usable nor replaces an older snapshot. ln.writeMu must be held.
+func (ln *lane) register() {
+	seg := &segmentInfo{id: ln.header.ID, slot: ln.slot, lane: ln.index, firstSeq: ln.header.FirstSeq, size: int64(ln.header.SizeBytes)}
+	ln.activeMu.Lock()
+	ln.active = seg
+	ln.activeIndex = segment.Index{}
+	ln.activeMu.Unlock()
+	ln.store.segments.add(seg)
+	ln.store.pool.makeSpare(ln.snapMark)
+	ln.store.manifestDue.Store(true) // so that Open can tell if the disk loses the whole segment
+	ln.addPart(ln.snapPart)
+	ln.batches = 0
+}
+
+// markFailed puts the lane into the failed state after a write or sync error. ln.writeMu must be held.
+func (ln *lane) markFailed(cause error) {
+	ln.failure = fmt.Errorf("%w: %w", ErrFailed, cause)
+	reason := fmt.Sprintf("%s: %v", slotName(ln.slot), cause)
+	ln.failureReason.Store(&reason)
+	ln.failed.Store(true)
+	ln.inDoubt.Store(true)
+	ln.store.stats.failures.Add(1)
+	ln.store.log.Error("journal failed: nothing is acknowledged until its tail has been read back from the device",
+		"lane", ln.name(), "segment", ln.header.ID, "position", ln.pos, "reason", cause)
+	ln.store.wake() // Run calls repair
+}
+
+// ---- Reading the active segment ----
+
+// maxActiveRun limits how many batch references a reader copies while holding the lock.
+const maxActiveRun = 256
+
+// activeRun returns the log's batches in the active segment, starting with the one that may contain offset.
+// It acquires ln.activeMu.
+func (ln *lane) activeRun(ref uint32, offset int64) (run, bool) {
+	ln.activeMu.RLock()
+	defer ln.activeMu.RUnlock()
+	e := ln.activeIndex[ref]
+	hasBatches := ln.active != nil && e != nil && len(e.Refs) > 0
+	if !hasBatches || offset < e.Base || offset >= e.Next {
 		return run{}, false
 	}
 	from := e.Find(offset)
@@ -460,8 +506,6 @@ func (l *lane) activeRun(ref uint32, offset int64) (run, bool) {
 	if to < len(e.Refs) {
 		end = e.Refs[to].Offset
 	}
-	return run{seg: l.active, refs: append([]segment.BatchRef(nil), e.Refs[from:to]...), end: end}, true
+	// The index goes on changing once the lock is released.
+	return run{seg: ln.active, refs: slices.Clone(e.Refs[from:to]), end: end}, true
 }
-
-// maxActiveRun limits how many batch references a reader copies while holding the lock.
-const maxActiveRun = 256

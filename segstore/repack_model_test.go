@@ -183,7 +183,7 @@ func wantAccounted(t *testing.T, s *Store) {
 	await.NoError(t, err)
 	total := int64(0)
 	for _, name := range names {
-		await.NoError(t, readSlot(s.fs, filepath.Join(s.cfg.segmentDir(), name), func(_ vfs.File, size int64) error {
+		await.NoError(t, withFile(s.fs, filepath.Join(s.cfg.segmentDir(), name), func(_ vfs.File, size int64) error {
 			total += segment.PageAlign(size)
 			return nil
 		}))
@@ -271,7 +271,8 @@ func TestRepackingModel(t *testing.T) {
 	t.Parallel()
 	seeds, _ := strconv.ParseUint(os.Getenv("CISTERN_SIM_SEEDS"), 10, 64)
 	if seeds == 0 {
-		if seeds = 12; testing.Short() {
+		seeds = 12
+		if testing.Short() {
 			seeds = 2
 		}
 	}
@@ -325,7 +326,7 @@ func (s *Store) maintain() {
 	for s.repacker.repack(ctx) {
 	}
 	s.findSurplus()
-	s.retain()
+	s.applyRetention()
 	s.reopenLanes()
 	s.pool.removeFreedPacks()
 	s.trimJournal(ctx)

@@ -1,10 +1,7 @@
 package segstore
 
 import (
-	"context"
 	"errors"
-	"math"
-	"time"
 
 	"cistern/gossip/metadata"
 )
@@ -56,11 +53,11 @@ func (s *Store) localSlots() int {
 
 // minLocalSlots returns the number of slots needed to keep writing local records indefinitely: one
 // backlog-free segment per lane, one slot for the next segment, and one for the tables' packed files.
-func (s *Store) minLocalSlots() int { return max(s.usedLanes(), 1) + 2 }
+func (s *Store) minLocalSlots() int { return s.usedLanes() + 2 }
 
 // workingSlots returns the minimum number of slots needed to pass any backlog through the store: the reserved
 // slots, one per lane, and one for the next segment.
-func (s *Store) workingSlots() int { return s.reservedSlots() + max(s.usedLanes(), 1) + 1 }
+func (s *Store) workingSlots() int { return s.reservedSlots() + s.usedLanes() + 1 }
 
 // spareSlots returns the number of slots to create in advance. This includes the minimum local reserve,
 // because space that is merely free could be taken by other files.
@@ -79,7 +76,7 @@ func (s *Store) extendLimit() bool {
 	if s.localSlots() == 0 {
 		return s.pool.setLimit(0, 0)
 	}
-	others := s.pinnedBytes() + int64(s.reservedSlots()+s.minLocalSlots())*s.cfg.SegmentBytes
+	others := s.neededBacklogBytes() + int64(s.reservedSlots()+s.minLocalSlots())*s.cfg.SegmentBytes
 	records, files := s.tableBytes()
 	// Only the tables' own records raise the limit, not the local records interleaved with them. When a table
 	// is compacted, however, the limit has to cover its segments until they are repacked, which itself needs
@@ -92,24 +89,25 @@ func (s *Store) extendLimit() bool {
 // their size. Pinned logs count as tables; see Log.Pin.
 func (s *Store) tableBytes() (records, files int64) {
 	segments := map[uint64]bool{}
-	for _, g := range s.Logs() {
-		if !g.isLiveState() {
+	for _, l := range s.Logs() {
+		if !l.isLiveState() {
 			continue
 		}
-		released := g.Released()
-		for _, p := range g.packsIn(allOffsets) {
-			if records += p.diskBytes(); p.offsets.next > released {
+		released := l.Released()
+		for _, p := range l.packsIn(allOffsets) {
+			records += p.diskBytes()
+			if p.offsets.next > released {
 				files += p.diskBytes()
 			}
 		}
-		g.mu.Lock()
-		records += g.bytes
-		for i, x := range g.extents {
-			if i+1 == len(g.extents) || g.extents[i+1].base > released {
+		l.mu.Lock()
+		records += l.bytes
+		for i, x := range l.extents {
+			if i+1 == len(l.extents) || l.extents[i+1].base > released {
 				segments[x.segment] = true
 			}
 		}
-		g.mu.Unlock()
+		l.mu.Unlock()
 	}
 	for id := range segments {
 		if seg := s.segments.get(id); seg != nil && seg.sealed.Load() {
@@ -119,17 +117,17 @@ func (s *Store) tableBytes() (records, files int64) {
 	return min(records, files), files // superseded values count as records until they are freed
 }
 
-// pinnedBytes returns the size of the sealed segments and packs that hold a backlog that may not be dropped.
-func (s *Store) pinnedBytes() (bytes int64) {
-	for _, g := range s.Logs() {
-		for _, p := range g.packsIn(allOffsets) {
-			if !g.local.Load() && g.needs(p.offsets.next, mayDrop) {
+// neededBacklogBytes returns the size of the sealed segments and packs that hold a backlog that may not be dropped.
+func (s *Store) neededBacklogBytes() (bytes int64) {
+	for _, l := range s.Logs() {
+		for _, p := range l.packsIn(allOffsets) {
+			if !l.local.Load() && l.needs(p.offsets.next, allowDroppable) {
 				bytes += p.diskBytes()
 			}
 		}
 	}
-	for lane := range uint8(len(s.lanes)) {
-		for seg := s.segments.from(lane, 0); seg != nil && seg.sealed.Load(); seg = s.segments.from(lane, seg.id+1) {
+	for _, ln := range s.lanes {
+		for seg := range s.segments.sealed(ln.index) {
 			if !s.isNeeded(seg) {
 				continue
 			}
@@ -152,63 +150,20 @@ func (s *Store) hasLocalStream() bool {
 	return false
 }
 
-// isFullFor reports whether the lane's last search for space in class d failed.
-func (l *lane) isFullFor(d spaceClass) bool { return d != forState && l.full[d].Load() }
+// isFullFor reports whether the lane's last search for space in a class failed.
+func (ln *lane) isFullFor(class spaceClass) bool { return class != forState && ln.full[class].Load() }
 
 // setFull records the result of a search for space. Space for one class implies space for the higher
 // classes, and a lack of space applies to the lower classes too.
-func (l *lane) setFull(d spaceClass, err error) {
-	if d == forState {
+func (ln *lane) setFull(class spaceClass, err error) {
+	if class == forState {
 		return
 	}
 	full := errors.Is(err, ErrFull)
-	l.full[d].Store(full)
+	ln.full[class].Store(full)
 	if full {
-		l.full[forBacklog].Store(true)
+		ln.full[forBacklog].Store(true)
 	} else {
-		l.full[forLocal].Store(false)
+		ln.full[forLocal].Store(false)
 	}
-}
-
-// findRecordSpace frees enough space for records to use the given number of slots, or returns ErrFull.
-func (s *Store) findRecordSpace(l *lane, slots int, d spaceClass) error {
-	keep := 0
-	if d == forBacklog {
-		keep = s.localSlots() + s.pool.extraSlots()
-	}
-	now := s.clock.Mono()
-	if s.pool.freeSlots() < s.reservedSlots()+slots+keep {
-		if l.isFullFor(d) && now-time.Duration(s.reclaimLast.Load()) < fullRetry {
-			return ErrFull
-		}
-		s.reclaimLast.Store(int64(now))
-	}
-	if keep > 0 && !s.repackUntilFreeable(l, slots+keep) {
-		return ErrFull
-	}
-	return s.findSpace(l, s.reservedSlots()+slots, d)
-}
-
-// repackUntilFreeable reports whether the given number of slots could be freed, repacking first if necessary.
-// It only frees data that has a copy in packs, since subscribers may still need the records in the local
-// reserve.
-func (s *Store) repackUntilFreeable(l *lane, slots int) bool {
-	for !s.canFree(slots) {
-		// Repacking uses the space of the reserved slots, which its last pass may have consumed.
-		hasProgress := s.findSpace(l, s.reservedSlots(), forBacklog) == nil && s.repacker.repackForSpace()
-		for s.freeOldest(0, keepAll) || s.freeReplacedPacks(math.MaxInt64) {
-			hasProgress = true
-		}
-		if !hasProgress {
-			return s.canFree(slots) // another lane or Run may have freed space in the meantime
-		}
-	}
-	return true
-}
-
-// canFree reports whether this many more slots would be available to records if everything droppable were
-// dropped.
-func (s *Store) canFree(slots int) bool {
-	missing := int64(slots+s.reservedSlots()-s.pool.freeSlotsOnDisk()) * s.cfg.SegmentBytes
-	return missing <= 0 || s.droppableBytes(context.Background(), missing) >= missing
 }

@@ -2,7 +2,6 @@ package segstore
 
 import (
 	"errors"
-	"fmt"
 	"testing"
 	"time"
 
@@ -37,7 +36,8 @@ func (r *reserveTest) table() *Log {
 }
 
 func (r *reserveTest) tick() {
-	if r.clock.advance(time.Second); r.hasRun {
+	r.clock.advance(time.Second)
+	if r.hasRun {
 		r.maintain()
 	}
 }
@@ -121,9 +121,14 @@ func TestLocalReserve(t *testing.T) {
 				r.fill(test.value) // a restart must not let the backlog into the reserve
 			}
 			backlog := r.Log(pid(1))
-			got := fmt.Sprint(backlog.Condition() == Full, r.local().Condition() == Ready, r.IsFull(), backlog.StartOffset())
-			if want := "true true true 0"; got != want {
-				t.Errorf("backlog full, local stream ready, store full, start of the backlog: got %s, want %s", got, want)
+			type outcome struct {
+				backlog, local Condition
+				storeIsFull    bool
+				backlogStart   int64
+			}
+			got := outcome{backlog: backlog.Condition(), local: r.local().Condition(), storeIsFull: r.IsFull(), backlogStart: backlog.StartOffset()}
+			if want := (outcome{backlog: Full, local: Ready, storeIsFull: true, backlogStart: 0}); got != want {
+				t.Errorf("got %+v, want %+v", got, want)
 			}
 			backlog.Release(backlog.EndOffset())
 			r.clock.advance(time.Minute)
@@ -196,7 +201,7 @@ func TestLargeTableIsCompacted(t *testing.T) {
 		}
 		if n%150 == 149 {
 			r.table().Release(r.table().EndOffset() - 30)
-			for r.freeOldest(0, releasedBelow) {
+			for r.freeOldest(0, allowReleased) {
 			}
 			r.reopenLanes()
 			r.trimJournal(t.Context()) // before the repacker runs
@@ -253,7 +258,8 @@ func TestLocalReserveAfterLossOfSpace(t *testing.T) {
 			if test.isDiskFull {
 				diskBytes = size
 			}
-			if r.slots = test.after; test.after != test.before {
+			r.slots = test.after
+			if test.after != test.before {
 				r.restart(func() {})
 			}
 			r.fill(dense)

@@ -126,12 +126,12 @@ type Store struct {
 	refs    map[uint32]*Log // by number
 	nextRef uint32
 
-	reclaimMu   sync.Mutex   // held while freeing segments and packs
-	reclaimLast atomic.Int64 // Clock.Mono time of the last search for space
+	reclaimMu  sync.Mutex   // held while freeing segments and packs
+	searchedAt atomic.Int64 // Clock.Mono time of the last search for space
 
 	beforeFree []func(*Log, int64) // see BeforeFree; guarded by reclaimMu
 
-	repackedAge atomic.Int64  // store age of the newest segment that was written since Open and freed by routine repacking
+	rotatedAge  atomic.Int64  // store age of the newest segment that counts as rotation; see trackRotation
 	noSurplusAt time.Duration // Clock.Mono time when findSurplus last found none; used only by Run
 
 	reclaim         chan struct{} // wakes Run to look for segments to free
@@ -263,16 +263,16 @@ func (s *Store) Run(ctx context.Context) error {
 	for {
 		s.updateManifest() // first, because refill takes seconds on slow SD cards
 		s.pool.refill(ctx, s.spareSlots())
-		for _, l := range s.lanes {
-			l.repair()
+		for _, ln := range s.lanes {
+			ln.repair()
 		}
 		err := s.findLosses()
 		if err != nil && !failing { // the search is retried every few seconds, but warn only once
 			s.log.Warn("the search for lost records failed and will be retried", "error", err)
 		}
 		failing = err != nil
-		s.findSurplus() // before retain, when the fewest slots are unused
-		s.retain()
+		s.findSurplus() // before applyRetention, when the fewest slots are unused
+		s.applyRetention()
 		s.reopenLanes()
 		s.pool.removeFreedPacks()
 		select {
@@ -312,8 +312,8 @@ func (s *Store) Close() error {
 	if s.closing.Swap(true) {
 		return nil
 	}
-	for _, l := range s.lanes {
-		l.stop()
+	for _, ln := range s.lanes {
+		ln.stop()
 	}
 	s.repacker.awaitIdle()
 	err := errors.Join(s.SaveState(), s.writeManifest(true))
@@ -327,14 +327,12 @@ func (s *Store) isClosing() bool { return s.closing.Load() }
 // has not failed.
 func (s *Store) stateLane() *lane {
 	best := s.lanes[defaultStateLane]
-	for _, l := range s.lanes {
-		works := !l.failed.Load()
-		used := l.firstNeeded.Load() > 0
-		if !works || !used {
+	for _, ln := range s.lanes {
+		if ln.failed.Load() || !ln.isUsed() {
 			continue
 		}
-		if best.firstNeeded.Load() == 0 || best.failed.Load() {
-			best = l
+		if best.failed.Load() || !best.isUsed() {
+			best = ln
 		}
 	}
 	return best
@@ -349,18 +347,18 @@ func (s *Store) SaveState() error {
 	if len(changes) == 0 {
 		return nil
 	}
-	l := s.stateLane()
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
-	return l.commitChanges(changes...)
+	ln := s.stateLane()
+	ln.writeMu.Lock()
+	defer ln.writeMu.Unlock()
+	return ln.commitChanges(changes...)
 }
 
 // closeFiles closes all open files.
 func (s *Store) closeFiles() {
-	for _, l := range s.lanes {
-		if l.file != nil {
-			l.file.Close()
-			l.file = nil
+	for _, ln := range s.lanes {
+		if ln.file != nil {
+			ln.file.Close()
+			ln.file = nil
 		}
 	}
 	if s.files != nil {
