@@ -7,7 +7,6 @@ package batch
 
 import (
 	"context"
-	"fmt"
 	"hash/crc32"
 	"testing"
 	"time"
@@ -34,13 +33,13 @@ func TestKmsgDecodesBatches(t *testing.T) {
 		decoded, header := decodeWithKmsg(t, encoded)
 		mustEqual(t, decoded, records)
 
-		h, _ := ParseHeader(encoded)
-		want := fmt.Sprint(h.BaseOffset, h.Length, h.LeaderEpoch, h.Magic, int32(h.CRC), h.Attributes, h.LastOffsetDelta,
-			h.BaseTimestamp, h.MaxTimestamp, h.Producer.ID, h.Producer.Epoch, h.Producer.Sequence, h.Count)
-		got := fmt.Sprint(header.FirstOffset, header.Length, header.PartitionLeaderEpoch, header.Magic, header.CRC, header.Attributes, header.LastOffsetDelta,
-			header.FirstTimestamp, header.MaxTimestamp, header.ProducerID, header.ProducerEpoch, header.FirstSequence, header.NumRecords)
+		got, _ := ParseHeader(encoded)
+		want := Header{BaseOffset: header.FirstOffset, Length: header.Length, LeaderEpoch: header.PartitionLeaderEpoch, Magic: header.Magic,
+			CRC: uint32(header.CRC), Attributes: header.Attributes, LastOffsetDelta: header.LastOffsetDelta,
+			BaseTimestamp: header.FirstTimestamp, MaxTimestamp: header.MaxTimestamp, Count: header.NumRecords,
+			Producer: Producer{ID: header.ProducerID, Epoch: header.ProducerEpoch, Sequence: header.FirstSequence}}
 		if got != want {
-			t.Fatalf("seed %d: header decoded by kmsg: %s, want %s", seed, got, want)
+			t.Fatalf("seed %d: got the header %+v, but kmsg decodes %+v", seed, got, want)
 		}
 	}
 }
