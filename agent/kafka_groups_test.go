@@ -195,7 +195,8 @@ func TestKafkaGroupFailover(t *testing.T) {
 // commitError returns a callback that sets failure to the first error of a commit.
 func commitError(failure *error) func(*kgo.Client, *kmsg.OffsetCommitRequest, *kmsg.OffsetCommitResponse, error) {
 	return func(_ *kgo.Client, _ *kmsg.OffsetCommitRequest, r *kmsg.OffsetCommitResponse, err error) {
-		if *failure = err; err != nil {
+		*failure = err
+		if err != nil {
 			return
 		}
 		for _, t := range r.Topics {

@@ -28,7 +28,8 @@ func (c *rawClient) nextMessage(t *testing.T) (p packet.Publish) {
 	t.Helper()
 	for c.err == nil {
 		h, body, err := c.in.Next()
-		if c.err = err; err == nil && h.Type == packet.TypePublish {
+		c.err = err
+		if err == nil && h.Type == packet.TypePublish {
 			await.NoError(t, p.Decode(packet.V311, h.Flags, body))
 			return p
 		}

@@ -118,7 +118,8 @@ func TestReplayOnSite(t *testing.T) {
 	ctx, interrupt := context.WithCancel(await.Context(t))
 	stopped := false
 	err = api.NewClient(g0.status.Socket).Replay(ctx, api.ReplayRequest{}, func(p api.ReplayProgress) {
-		if got = p; !p.Searching && !stopped {
+		got = p
+		if !p.Searching && !stopped {
 			stopped = true
 			g1.stop()
 		}
@@ -160,7 +161,8 @@ func TestReplayEndsAfterTakeover(t *testing.T) {
 	var got api.ReplayProgress
 	waiting := ""
 	err := api.NewClient(g0.status.Socket).Replay(await.Context(t), api.ReplayRequest{}, func(p api.ReplayProgress) {
-		if got = p; !p.Searching && p.WaitReason != "" && waiting == "" {
+		got = p
+		if !p.Searching && p.WaitReason != "" && waiting == "" {
 			waiting = p.WaitReason
 			uplinks[1].Close()
 			uplinks[1].network.Cut()
@@ -221,7 +223,8 @@ func TestReplayOfDeletedRange(t *testing.T) {
 	oldest := began.Add(time.Duration(start) * time.Second)
 	for _, r := range []api.ReplayRequest{{Since: began}, {Since: began, Until: oldest}} {
 		got, err := a.replay(t.Context(), r)
-		if wantError(t, err, "retention has deleted", "--since "+oldest.UTC().Format("2006-01-02T15:04:05.000Z")); got.ID != "" {
+		wantError(t, err, "retention has deleted", "--since "+oldest.UTC().Format("2006-01-02T15:04:05.000Z"))
+		if got.ID != "" {
 			t.Errorf("the replay has begun: %+v", got)
 		}
 	}

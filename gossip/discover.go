@@ -84,7 +84,8 @@ func (m *Membership) discoverLoop(ctx context.Context) {
 		case err == nil && !responded:
 			err = errors.New("no response, not even from this gateway itself: a firewall is blocking UDP port 5353")
 		}
-		if failures++; err == nil {
+		failures++
+		if err == nil {
 			failures = 0
 			m.discoveryErr.Store(nil)
 		}

@@ -48,7 +48,8 @@ func newAudit() *cobra.Command {
 			if lastOf[r.Gateway] == r.ID {
 				return nil
 			}
-			if lastOf[r.Gateway] = r.ID; asJSON {
+			lastOf[r.Gateway] = r.ID
+			if asJSON {
 				return json.NewEncoder(out).Encode(r)
 			}
 			return showAuditRecord(out, &r)

@@ -131,7 +131,8 @@ func paintDiff(diff string, p colors) string {
 	var b strings.Builder
 	for line := range strings.Lines(diff) {
 		paint := map[byte]func(string) string{'+': p.green, '-': p.red, '@': p.dim}[line[0]]
-		if line = strings.TrimRight(line, " \n"); paint != nil {
+		line = strings.TrimRight(line, " \n")
+		if paint != nil {
 			line = paint(line)
 		}
 		b.WriteString(line + "\n")

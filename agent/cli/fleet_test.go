@@ -112,7 +112,8 @@ func TestFleetWebUI(t *testing.T) {
 			r.Host, r.RequestURI = host, ""
 			resp, err := browser.Do(r)
 			await.NoError(t, err)
-			if resp.Body.Close(); resp.StatusCode != want {
+			resp.Body.Close()
+			if resp.StatusCode != want {
 				t.Errorf("%s of %s: got %d, want %d", path, host, resp.StatusCode, want)
 			}
 		}
@@ -123,7 +124,8 @@ func TestFleetWebUI(t *testing.T) {
 	metrics, err := browser.Get(local + "/metrics")
 	await.NoError(t, err)
 	text, err := io.ReadAll(metrics.Body)
-	if metrics.Body.Close(); err != nil || !strings.Contains(string(text), "\ncistern_gateways{condition=\"alive\"} 2\n") {
+	metrics.Body.Close()
+	if err != nil || !strings.Contains(string(text), "\ncistern_gateways{condition=\"alive\"} 2\n") {
 		t.Errorf("metrics: got %v\n%s", err, text)
 	}
 	public := url(runFleet(t, "--brokers", address, "--serve", "127.0.0.1:0", "--cert-file", certFile, "--cert-key", keyFile, "--users-file", usersFile))

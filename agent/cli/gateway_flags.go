@@ -139,7 +139,8 @@ func (f *gatewayFlags) findSocket() (string, error) {
 	}
 	// The local config has errors. A gateway that started before they were introduced still responds, and the
 	// site config may override them.
-	if socket, _ := c.SocketPath(); c.Gateway.Data != "" {
+	if c.Gateway.Data != "" {
+		socket, _ := c.SocketPath()
 		if _, missing := os.Stat(socket); missing == nil {
 			return socket, nil
 		}

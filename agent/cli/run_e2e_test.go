@@ -69,7 +69,8 @@ func (l *gatewayLog) find(text string) string {
 			if strings.Contains(line, text) {
 				return line
 			}
-			if seen.WriteString(line + "\n"); !more {
+			seen.WriteString(line + "\n")
+			if !more {
 				l.Fatalf("the log ended without %q:\n%s", text, seen.String())
 			}
 		case <-ctx.Done():

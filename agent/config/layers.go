@@ -322,7 +322,8 @@ func (l Layers) Locate(errs configdata.Errors, file string, text []byte) {
 	c, _ := l.read()
 	for _, e := range errs {
 		path := e.Key
-		if i := -1; strings.HasPrefix(path, "stream[") {
+		if strings.HasPrefix(path, "stream[") {
+			i := -1
 			_, _ = fmt.Sscanf(path, "stream[%d]", &i) // after an error, i is still -1
 			if i >= 0 && i < len(c.Streams) && StreamIndex(streams, c.Streams[i].Name) >= 0 {
 				path = fmt.Sprintf("stream[%d%s", StreamIndex(streams, c.Streams[i].Name), path[strings.IndexByte(path, ']'):])

@@ -181,7 +181,8 @@ func (d *document) read(inputs []input) Config {
 		layers[i].at = positions(in)
 	}
 	var site *layer
-	if last := len(inputs) - 1; d.siteFile != "" {
+	if d.siteFile != "" {
+		last := len(inputs) - 1
 		site = &layers[last]
 		layers = layers[:last]
 	}

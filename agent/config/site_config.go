@@ -88,7 +88,8 @@ func (l layer) remove(path string) {
 	parent := ""
 	parts := strings.Split(path, ".")
 	key := parts[len(parts)-1]
-	if streams, _ := table["stream"].([]any); parts[0] == "stream" && len(parts) > 2 {
+	if parts[0] == "stream" && len(parts) > 2 {
+		streams, _ := table["stream"].([]any)
 		i := StreamIndex(streams, strings.Join(parts[1:len(parts)-1], "."))
 		if i < 0 || key == "name" {
 			return

@@ -168,7 +168,8 @@ func TestHistoryMemory(t *testing.T) {
 	}
 	used := heap() - before
 	runtime.KeepAlive(f)
-	if t.Logf("%d MB", used/1e6); used > 70e6 {
+	t.Logf("%d MB", used/1e6)
+	if used > 70e6 {
 		t.Errorf("the history of %d sites takes %d MB, want 70 at most", 2*maxSiteSeries, used/1e6)
 	}
 }

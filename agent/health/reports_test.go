@@ -121,7 +121,8 @@ func TestNewIDIsReported(t *testing.T) {
 	d := &api.Document{}
 	d.Uplink.State, d.Gateway.ID = status.UplinkUp, "its own"
 	before := fingerprintOf(d)
-	if d.Gateway.ID = "the site's"; fingerprintOf(d) == before {
+	d.Gateway.ID = "the site's"
+	if fingerprintOf(d) == before {
 		t.Error("a site that forms after the uplink is up does not trigger a report")
 	}
 }

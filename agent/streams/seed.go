@@ -61,7 +61,8 @@ func NewSeed(messages []packet.Publish) (*Seed, error) {
 // connect. Any of the gateway's own messages that are still in the file, waiting for its site, are preserved.
 func (s *Seed) Write(data string) error {
 	path := filepath.Join(data, SeedFile)
-	if previous, _ := readSeed(path); s.Own == nil {
+	if s.Own == nil {
+		previous, _ := readSeed(path)
 		s.Own = previous.Own
 	}
 	return atomicfile.WriteJSON(path, s)

@@ -241,7 +241,9 @@ func (u *Upstream) replayAll(ctx context.Context, r api.ReplayRequest, plan *rep
 		mu.Lock()
 		defer mu.Unlock()
 		p := &parts[i]
-		if p.Searching, p.WaitReason = false, ""; err != nil && ctx.Err() == nil {
+		p.Searching = false
+		p.WaitReason = ""
+		if err != nil && ctx.Err() == nil {
 			p.Problems = append(p.Problems, fmt.Sprintf("gateway %s has not finished its partitions: %v", gateways[i], err))
 		}
 	}

@@ -207,7 +207,8 @@ func (v *verifier) result() *Result {
 		r.Outcome = Unproven
 	}
 	for _, name := range slices.Sorted(maps.Keys(v.sites)) {
-		if s := v.sites[name]; v.isSelected(name) {
+		if v.isSelected(name) {
+			s := v.sites[name]
 			s.summarize(v.Since, v.Until)
 			r.Sites = append(r.Sites, s)
 			r.Outcome = r.Outcome.worse(s.Outcome)

@@ -176,7 +176,8 @@ func summary(r *Result) string {
 	for _, s := range r.Sites {
 		text += fmt.Sprint(" ", s.Records)
 		for _, f := range s.Findings {
-			if text += ", " + string(f.Kind); f.Records > 0 {
+			text += ", " + string(f.Kind)
+			if f.Records > 0 {
 				text += fmt.Sprintf(" %d in %d-%d", f.Records, f.First, f.Last)
 			}
 		}

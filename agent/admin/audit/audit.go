@@ -361,7 +361,8 @@ func (l *Log) Run(ctx context.Context, stream Stream) error {
 		}
 		err := l.move(appendCtx, next[0], stream)
 		l.mu.Lock()
-		if l.appendErr = err; err == nil {
+		l.appendErr = err
+		if err == nil {
 			close(l.moved)
 			l.queue = l.queue[1:]
 			l.moved = make(chan struct{})
@@ -387,7 +388,8 @@ func (l *Log) move(ctx context.Context, q queued, stream Stream) error {
 			_ = os.Rename(path, path+".damaged") // otherwise the next start reports it again
 			return nil
 		}
-		if value = text; r.Gateway == "" {
+		value = text
+		if r.Gateway == "" {
 			r.Site = l.config.Site
 			r.Gateway = l.config.Gateway
 			value = r.encode()

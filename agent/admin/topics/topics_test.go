@@ -278,7 +278,8 @@ func (s *site) history(q HistoryQuery) (payloads []string, end string) {
 		if q.Before == "" {
 			end = h.End
 		}
-		if q.Before = h.Next; h.Next == "" {
+		q.Before = h.Next
+		if h.Next == "" {
 			return payloads, end
 		}
 		s.publish("other", "") // the log grows between the pages

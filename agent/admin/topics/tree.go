@@ -177,7 +177,8 @@ func (b *treeBuilder) add(root *Node, e *entry) {
 		}
 		start := len(e.topic) - len(rest)
 		name := rest
-		if hasMoreLevels = false; depth < maxDepth {
+		hasMoreLevels = false
+		if depth < maxDepth {
 			name, rest, hasMoreLevels = strings.Cut(rest, "/")
 		}
 		child := b.child(node, name, e.topic[:start+len(name)], depth)

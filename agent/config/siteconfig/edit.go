@@ -124,7 +124,8 @@ func (d *Draft) stopIgnoring(path string) bool {
 	if len(rest) == len(list) {
 		return false
 	}
-	if d.values[config.IgnoreLocalKey] = rest; len(rest) == 0 {
+	d.values[config.IgnoreLocalKey] = rest
+	if len(rest) == 0 {
 		delete(d.values, config.IgnoreLocalKey)
 	}
 	return true

@@ -203,7 +203,8 @@ func (c *check) checkPartitions() {
 // checkRepairs covers the records that this gateway's disk has lost, and that other gateways may have.
 func (c *check) checkRepairs() {
 	for _, r := range c.Site.Repairing {
-		switch id := (metadata.PartitionID{Stream: r.Stream, Partition: r.Partition}); {
+		id := metadata.PartitionID{Stream: r.Stream, Partition: r.Partition}
+		switch {
 		case len(r.Unverified) > 0:
 			c.raise(api.RecordsUnreadable, "Offsets %d to %d of %s are damaged, and the gateway can't verify the copy on %s. Run `cistern site evacuate %s`, so that another gateway leads.",
 				r.First, r.Last, id, strings.Join(r.Unverified, " or "), c.Gateway.Name)

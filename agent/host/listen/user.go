@@ -40,7 +40,8 @@ func (p *portOwner) String() string {
 // hasOpen reports whether the process has file open. If the PID is unknown, it reports whether the process's
 // user owns the file.
 func (p *portOwner) hasOpen(file string) bool {
-	if uid, ok := privdrop.OwnerOf(file); p.pid == 0 {
+	if p.pid == 0 {
+		uid, ok := privdrop.OwnerOf(file)
 		return ok && uid == p.uid
 	}
 	info, err := os.Stat(file)

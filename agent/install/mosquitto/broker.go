@@ -49,7 +49,8 @@ func Find(file string) *Broker {
 		}
 		b := &Broker{File: flagValue(cmdline, "-c", "--config-file")}
 		b.PID, _ = strconv.Atoi(filepath.Base(process))
-		if cwd, _ := os.Readlink(process + "/cwd"); b.File != "" && !filepath.IsAbs(b.File) {
+		if b.File != "" && !filepath.IsAbs(b.File) {
+			cwd, _ := os.Readlink(process + "/cwd")
 			b.File = filepath.Join(cwd, b.File)
 		}
 		theirs := []string{":" + cmp.Or(flagValue(cmdline, "-p", "--port"), "1883")}

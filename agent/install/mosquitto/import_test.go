@@ -179,7 +179,8 @@ func TestImportSessionExpiry(t *testing.T) {
 	const day = 24 * time.Hour
 	for value, want := range map[string]time.Duration{"90s": 90 * time.Second, "2h": 2 * time.Hour, "14d # two weeks": 14 * day, "2w": 14 * day, "2m": 60 * day, "1y": 365 * day, "100y": 0} {
 		c, r := importFiles(t, "m.conf", "persistent_client_expiration "+value+"\n")
-		if checkDifferences(t, r); c.MQTT.SessionExpiry != want {
+		checkDifferences(t, r)
+		if c.MQTT.SessionExpiry != want {
 			t.Errorf("%s: got %s, want %s", value, c.MQTT.SessionExpiry, want)
 		}
 	}

@@ -119,7 +119,8 @@ var hashedName = regexp.MustCompile(`^[0-9a-f]{8}\.[0-9]+$`)
 func (c *converter) readCAs(l *listener) (files []caFile, ok bool) {
 	ok = true
 	fail := func(d *directive, err error) {
-		if ok = false; l.find("require_certificate").isTrue() {
+		ok = false
+		if l.find("require_certificate").isTrue() {
 			c.closeForFile(l, d, err)
 		} else {
 			c.addDifference(d, "%s: if it has the intermediate certificates of certfile, clients need it; correct the path, or remove this line", err)

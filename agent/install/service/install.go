@@ -201,9 +201,10 @@ func (s *Service) Install(change Change) error {
 		}
 		before.Files = append(before.Files, old)
 		f := savedFile{name, true, change.Files[name], fileMode, 0, s.gid}
-		if files = append(files, f); name == config.MainFile {
-			files[len(files)-1].Mode = 0o644 // as in the package; it holds no secrets
+		if name == config.MainFile {
+			f.Mode = 0o644 // as in the package; it holds no secrets
 		}
+		files = append(files, f)
 	}
 	if err := s.SaveBackup(change.Name, before); err != nil {
 		return err

@@ -54,8 +54,11 @@ func (s *Service) RestoreMosquitto(ctx context.Context) (*Report, error) {
 	if s.HasSystemd() && (state.WasRunning || !restoresAll) {
 		if err := s.Restart(ctx, 0); err != nil && !errors.Is(err, ErrWaiting) {
 			r.step("Start the gateway: %v", err)
-		} else if r.done("The gateway runs beside it."); c.Uplink.Upstream() != config.UpstreamNone {
-			outlook = "It keeps sending them."
+		} else {
+			r.done("The gateway runs beside it.")
+			if c.Uplink.Upstream() != config.UpstreamNone {
+				outlook = "It keeps sending them."
+			}
 		}
 	}
 	r.done("The gateway's records stay in %s. Backlog: %s. %s", c.Gateway.Data, backlog, outlook)

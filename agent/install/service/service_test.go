@@ -141,7 +141,8 @@ func TestInstallAndUndo(t *testing.T) {
 	if err := c.Diagnose(); err != nil || c.files()["rules/acl"] != "0 640 #" {
 		t.Errorf("got %v, and the files %q", err, c.files())
 	}
-	if c.must(c.Undo("x")); !maps.Equal(c.files(), before) {
+	c.must(c.Undo("x"))
+	if !maps.Equal(c.files(), before) {
 		t.Errorf("after Undo: got %q, want %q", c.files(), before)
 	}
 }
@@ -237,7 +238,8 @@ topic b/# in 1 other/ ""
 			t.Errorf("%s: %q differ from the printed configuration:\n%s", round, changes, text)
 		}
 		text, err = m.without(text)
-		if c.must(err); strings.Contains(string(text), ".example") {
+		c.must(err)
+		if strings.Contains(string(text), ".example") {
 			t.Errorf("%s: a bridge is left after the undo:\n%s", round, text)
 		}
 	}
@@ -296,7 +298,8 @@ func TestTakeoverOpensNoListenerThatMosquittoLacks(t *testing.T) {
 	m, err := c.merge(c.Path("m.conf"), "m.conf:1")
 	c.must(err)
 	got, err := config.Parse("merged", m.files[config.MainFile])
-	if c.must(err); len(got.MQTT.Listeners) > 0 {
+	c.must(err)
+	if len(got.MQTT.Listeners) > 0 {
 		t.Errorf("got the listeners %+v, want none", got.MQTT.Listeners)
 	}
 }
@@ -323,11 +326,13 @@ func TestTakeoverWithIdleSystemctl(t *testing.T) {
 	c.put(mosquitto.ConfigFile, fmt.Sprintf("listener %d 127.0.0.1\nallow_anonymous true\n", porttest.Number(t)), 0o644)
 	c.must(c.setEnabled(mosquitto.Unit, true))
 	_, err := c.ReplaceMosquitto(t.Context(), Takeover{File: c.Path(mosquitto.ConfigFile)})
-	if c.must(err, c.Diagnose()); mosquitto.IsEnabled(c.root) {
+	c.must(err, c.Diagnose())
+	if mosquitto.IsEnabled(c.root) {
 		t.Error("the Mosquitto is still enabled")
 	}
 	_, err = c.RestoreMosquitto(t.Context())
-	if c.must(err); !mosquitto.IsEnabled(c.root) {
+	c.must(err)
+	if !mosquitto.IsEnabled(c.root) {
 		t.Error("the Mosquitto is not enabled again")
 	}
 }
@@ -348,7 +353,8 @@ func TestUseEnvironment(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", name, got, value)
 		}
 	}
-	if c.must(os.Chown(c.Path("etc/env"), c.uid, 0)); !errors.Is(c.UseEnvironment(), privdrop.ErrNotRootOnly) {
+	c.must(os.Chown(c.Path("etc/env"), c.uid, 0))
+	if !errors.Is(c.UseEnvironment(), privdrop.ErrNotRootOnly) {
 		t.Error("root takes variables from a file of the service")
 	}
 }

@@ -34,7 +34,8 @@ func statements(text []byte) (all []statement, err error) {
 				at = keys.Node().Raw.Offset
 				parts = append(parts, string(keys.Node().Data))
 			}
-			if path = strings.Join(parts, "."); n.Kind == unstable.KeyValue {
+			path = strings.Join(parts, ".")
+			if n.Kind == unstable.KeyValue {
 				path = strings.TrimPrefix(table+"."+path, ".")
 			} else {
 				table = path

@@ -40,7 +40,8 @@ func (g *Gateway) BeginJoin(ctx context.Context, code invite.Code) (j *Join, err
 	}
 	for i := range j.Offer.Members {
 		m := &j.Offer.Members[i]
-		if m.Name = human.Printable(m.Name); m.Self {
+		m.Name = human.Printable(m.Name)
+		if m.Self {
 			j.Host = *m
 		}
 	}

@@ -30,7 +30,8 @@ func (j *Join) makeFiles() (files map[string][]byte, err error) {
 	}
 	for _, written := range slices.Sorted(maps.Keys(j.Offer.Files)) {
 		name, same := j.nameFor(written, files)
-		if files[name] = append([]byte{}, j.Offer.Files[written]...); !same {
+		files[name] = append([]byte{}, j.Offer.Files[written]...)
+		if !same {
 			text = replaceString(text, written, name)
 		}
 	}
@@ -96,7 +97,8 @@ func (j *Join) nameFor(written string, taken map[string][]byte) (name string, sa
 	}
 	base := strings.TrimLeft(filepath.Base(name), "./")
 	for n := 1; ; n++ {
-		if name = base; n > 1 {
+		name = base
+		if n > 1 {
 			name = fmt.Sprintf("%d-%s", n, base)
 		}
 		if _, taken := taken[name]; !taken && j.Offer.Files[name] == nil && name != "" {

@@ -76,7 +76,8 @@ func TestConsumerFollowsLeader(t *testing.T) {
 	}
 	next.commit(0)
 	got, dataLoss := readTo(t, client, 14)
-	if wantOffsets(t, got, 10, 14); dataLoss {
+	wantOffsets(t, got, 10, 14)
+	if dataLoss {
 		t.Error("the consumer reported data loss")
 	}
 }
@@ -100,7 +101,8 @@ func TestConsumerNoticesUncleanElection(t *testing.T) {
 	readTo(t, client, 9)
 	old.stop()
 	got, dataLoss := readTo(t, client, 15)
-	if wantOffsets(t, got, 6, 15); !dataLoss {
+	wantOffsets(t, got, 6, 15)
+	if !dataLoss {
 		t.Error("the consumer did not notice that records were removed")
 	}
 }

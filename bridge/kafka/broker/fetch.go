@@ -85,7 +85,8 @@ func (s *Server) buildFetchResponse(ctx context.Context, c *client, h quota.Prin
 		c.fetchSession = fetchSession{} // don't let a client fill a session with made-up names
 		resp.SessionID = 0
 	}
-	if resp.records = f.records; f.records != nil {
+	resp.records = f.records
+	if f.records != nil {
 		resp.startWrite = func() (end func()) { defer close(writing); return s.turns.take(f.principal) }
 		resp.release = func() { s.memory.release(f.records, f.memory); written() }
 	}

@@ -39,7 +39,8 @@ func TestOldFetch(t *testing.T) {
 				t.Fatalf("version %d: got %d records, %v; want those of 300 bytes", version, fetches.NumRecords(), err)
 			}
 			for r := range fetches.RecordsAll() {
-				if got = append(got, r.Offset); !strings.HasPrefix(string(r.Value), fmt.Sprintf("0/%d\x00", r.Offset)) || r.Timestamp.UnixMilli() != 1234 {
+				got = append(got, r.Offset)
+				if !strings.HasPrefix(string(r.Value), fmt.Sprintf("0/%d\x00", r.Offset)) || r.Timestamp.UnixMilli() != 1234 {
 					t.Errorf("version %d: offset %d has %.8q at %s", version, r.Offset, r.Value, r.Timestamp)
 				}
 			}

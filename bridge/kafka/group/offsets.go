@@ -226,7 +226,8 @@ func (c *Coordinator) deleteOffsets(from Client, r *kmsg.OffsetDeleteRequest, re
 		resp.Topics = append(resp.Topics, x)
 	}
 	c.enqueue(cmp.Or(c.ownerOf(r.Group), owner{Principal: from.Principal}), changes, func(code int16) {
-		if resp.ErrorCode = code; code != 0 {
+		resp.ErrorCode = code
+		if code != 0 {
 			resp.Topics = nil
 		}
 		reply(resp)

@@ -287,12 +287,14 @@ func runWithGreedyUser(t *testing.T, c *Coordinator, take func(*testing.T, *Coor
 		if d := time.Since(began); d > InitialDelay+5*WriteDelay {
 			t.Errorf("%s waited for %s", m.group, d)
 		}
-		if others = append(others, m); i%2 == 0 {
+		others = append(others, m)
+		if i%2 == 0 {
 			want(t, m.leave(), nil, "leave")
 		}
 	}
 	for i, m := range others {
-		if m.wantOffset(int64(i)); i%2 == 1 {
+		m.wantOffset(int64(i))
+		if i%2 == 1 {
 			want(t, m.heartbeat(), nil, "heartbeat of %s", m.group)
 		}
 	}

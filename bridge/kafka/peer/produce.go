@@ -112,7 +112,8 @@ func (s *sentBatches) take(p metadata.PartitionID) *replica.Append {
 	}
 	a := l.batches[0]
 	l.batches[0] = nil
-	if s.byPartition[p] = (sentList{l.batches[1:], l.bytes - len(a.Batch)}); len(l.batches) == 1 {
+	s.byPartition[p] = sentList{l.batches[1:], l.bytes - len(a.Batch)}
+	if len(l.batches) == 1 {
 		delete(s.byPartition, p)
 	}
 	s.count--

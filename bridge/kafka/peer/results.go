@@ -119,7 +119,8 @@ func (rs *results) finish(r *result, base int64, code int16, text *string) {
 			rs.flush()
 		}
 	}
-	if rs.pending[id] = list; len(list) == 0 {
+	rs.pending[id] = list
+	if len(list) == 0 {
 		delete(rs.pending, id)
 	}
 	if len(rs.ready) > 0 && rs.gather == nil {

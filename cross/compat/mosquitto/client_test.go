@@ -156,7 +156,8 @@ func (c *client) read(in *packet.Reader) {
 			c.events = append(c.events, event{kind: packet.TypeDisconnect})
 		}
 		c.mu.Unlock()
-		if chans.Wake(c.changed); err != nil {
+		chans.Wake(c.changed)
+		if err != nil {
 			return
 		}
 	}

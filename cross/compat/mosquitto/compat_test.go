@@ -158,7 +158,8 @@ func startMosquitto(t *testing.T, s *scenario, f *files) *broker {
 	p, err := rig.Start(nil, path, "-c", conf)
 	await.NoError(t, err)
 	t.Cleanup(func() {
-		if p.Kill(); t.Failed() {
+		p.Kill()
+		if t.Failed() {
 			files, _ := filepath.Glob(filepath.Join(filepath.Dir(conf), "conf.d", "*"))
 			for _, name := range append(files, conf, filepath.Join(f.dir, "acl0"), filepath.Join(f.dir, "acl1")) {
 				text, _ := os.ReadFile(name)
@@ -195,7 +196,8 @@ func startImport(t *testing.T, s *scenario, f *files, gateways int) (b *broker, 
 		writeFile(t, g.ConfigFile(), stdout.String()+own)
 		await.NoError(t, g.Start(t.Context()))
 		t.Cleanup(func() {
-			if g.Kill(); t.Failed() && i == 0 {
+			g.Kill()
+			if t.Failed() && i == 0 {
 				t.Logf("imported config:\n%s\nlog of %s:\n%s", &stdout, g.Name, g.Process().Output())
 			}
 		})

@@ -172,7 +172,9 @@ func newBurst(rng *rand.Rand, v packet.Version, newMessage func() message) []mes
 	all := []message{newMessage()}
 	for range pick(rng, 0, 0, 0, 3) {
 		m := newMessage()
-		if m.topic, m.qos = all[0].topic, m.qos%2; all[0].qos == 2 {
+		m.topic = all[0].topic
+		m.qos %= 2
+		if all[0].qos == 2 {
 			m.qos = 2
 		}
 		all = append(all, m)

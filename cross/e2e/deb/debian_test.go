@@ -43,7 +43,8 @@ func TestPackageInDebian(t *testing.T) {
 			g.t = t
 			s.run(g)
 		})
-		if g.t = t; !ok {
+		g.t = t
+		if !ok {
 			t.Fatalf("skipping the other steps, because they need this one\n%s", g.vm.Tail())
 		}
 	}

@@ -117,7 +117,9 @@ func (j *Journal) addRepacked(dir string) error {
 			if sum, ok := current[b.Base]; err != nil || (ok && sum != b.Sum) {
 				return errors.Join(fmt.Errorf("%s: %s: the batch at offset %d is not the one in the journal", j.Name, id, l.Next), err)
 			}
-			if l.Next, l.Batches = b.Next, append(l.Batches, b); !onFlash[b.Sum] {
+			l.Next = b.Next
+			l.Batches = append(l.Batches, b)
+			if !onFlash[b.Sum] {
 				l.OnDisk = append(l.OnDisk, b)
 			}
 		}

@@ -61,7 +61,8 @@ func (c *client) option(number uint32) (kinds []uint32) {
 		head := c.receive(20)
 		kind := binary.BigEndian.Uint32(head[12:])
 		c.receive(int(binary.BigEndian.Uint32(head[16:])))
-		if kinds = append(kinds, kind); kind != replyInfo {
+		kinds = append(kinds, kind)
+		if kind != replyInfo {
 			return kinds
 		}
 	}
