@@ -34,7 +34,6 @@ func newAgent(t testing.TB, toml string) *Agent {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.Internal.MemoryLimit = 0 // it would apply to the whole test
 	c.MQTT.ConnectTimeout = await.Limit
 	if c.Status.HTTP == config.Default().Status.HTTP {
 		c.Status.HTTP = "127.0.0.1:0" // or else only one test would get the port

@@ -195,7 +195,7 @@ func exerciseInvitation(t *testing.T, c *contract) {
 	await.NoError(t, os.WriteFile(file, fmt.Appendf(nil, `
 gateway = {name = 'g', data = %q}
 status.http = ''
-internal = {memory_limit = 0, raft_heartbeat = '200ms'}
+internal = {raft_heartbeat = '200ms'}
 mqtt.listener = [{address = '127.0.0.1:0'}]
 site = {key_file = %q, gossip = '127.0.0.1:%d', listen = %q, bootstrap_expect = 1}
 `, a.config.Gateway.Data, newSiteKey(t), porttest.Number(t), porttest.Reserve(t)), 0o600))

@@ -31,6 +31,7 @@ func Run(ctx context.Context, c config.Config, dir *siteconfig.Dir, version stri
 	if err := cmp.Or(datadir.CheckSize(&c), err); err != nil {
 		return err
 	}
+	process.LimitMemory()
 	a := New(c, version, log)
 	a.inMemory = inMemory
 	a.siteConfigDir = dir
@@ -59,7 +60,6 @@ func Run(ctx context.Context, c config.Config, dir *siteconfig.Dir, version stri
 // run runs the gateway until ctx is canceled or a part fails. It returns nil after a clean shutdown.
 func (a *Agent) run(ctx context.Context) error {
 	a.started = time.Now()
-	process.LimitMemory(a.config.Internal.MemoryLimit)
 	a.log.Info("cistern starts", "version", a.version, "name", a.config.Gateway.Name, "site", a.config.Gateway.Site,
 		"data", a.config.Gateway.Data, "pid", os.Getpid())
 	a.heartbeat.Expect(process.MaxOpen, "the start")

@@ -5,7 +5,6 @@ import "time"
 // Internal holds values that operators cannot tune. Tests override them in the [internal] table to run faster
 // or to tolerate a busy host.
 type Internal struct {
-	MemoryLimit    int64         `toml:"memory_limit"`     // see process.LimitMemory
 	ReceiveMaximum int           `toml:"receive_maximum"`  // 0 uses the default of mqtt.Limits
 	SegmentBytes   int64         `toml:"segment_bytes"`    // see also validateStorage
 	ScrubEvery     time.Duration `toml:"scrub_every"`      // 0 disables scrubbing
@@ -25,7 +24,6 @@ const internalTable = "internal"
 // internalOptions declares the options of Internal in the format of sample.toml. No command prints them.
 const internalOptions = `
 [internal]  # local
-# memory_limit = "28MiB"   # 0 to 1TiB
 # receive_maximum = 0      # 0 to 65535
 # segment_bytes = "4MiB"   # 2MiB to 64MiB
 # scrub_every = "7d"       # 0s to 365d

@@ -181,7 +181,7 @@ func openWritePath(ctx context.Context, s *simulation, fail context.CancelCauseF
 		return nil, err
 	}
 	c.Gateway.Data = s.Dir
-	process.LimitMemory(c.Internal.MemoryLimit)
+	process.LimitMemory()
 	w := &writePath{simulation: s, ctx: ctx, fail: fail, series: newSeries(data.Multiply(s.Copies)), site: []byte(c.Gateway.Site), committed: make(chan struct{}, 1)}
 	w.now.Store(s.Start.UnixMilli())
 

@@ -15,73 +15,67 @@ import (
 	"time"
 )
 
-// Bounds on heap growth between two collections, in percent of the live heap. Halving the growth doubles the
-// collector's work. Go's own memory limit puts no lower bound on the growth, so near that limit the collector
-// runs continuously.
-const (
-	maxHeapGrowth = 100 // Go's default
-	minHeapGrowth = 50  // above the limit
-)
+// gcPercent is the heap's growth between two collections (GOGC). With 128 clients at full speed, the peak RSS is
+// 53 MiB, and 61 MiB with Go's default of 100, which saves about a tenth of the CPU time.
+const gcPercent = 50
 
-// heapLimit adjusts the heap growth (GOGC) to keep the process below a memory limit. If the live heap is too
-// large for that, the growth is minHeapGrowth.
-type heapLimit struct {
-	bytes   uint64
-	growth  int // as last set
-	samples []metrics.Sample
-	quiet   *time.Timer // calls releaseIfQuiet
+// LimitMemory sets up the garbage collector for a small host, and frees memory after bursts. It affects the whole
+// process, and does nothing if GOMEMLIMIT or GOGC is set in the environment.
+func LimitMemory() {
+	if os.Getenv("GOMEMLIMIT") != "" || os.Getenv("GOGC") != "" {
+		return
+	}
+	debug.SetGCPercent(gcPercent)
+	// Close to the host's limit, frequent collections are better than being killed. The rest is for sockets and code.
+	// A lower limit is no substitute for gcPercent: once the live heap reaches it, the collector runs continuously.
+	debug.SetMemoryLimit(int64(min(hostMemory()/3*2, math.MaxInt64)))
+	r := &releaser{above: releaseAbove}
+	r.quiet = time.AfterFunc(math.MaxInt64, r.releaseIfQuiet)
+	r.watchCollections()
+}
 
+// releaser returns the memory of a burst to the system. If the process allocates little afterward, Go holds on to
+// it for minutes: only a collection frees garbage and the stacks of finished goroutines, and only allocations
+// trigger one. After 10,000 clients have connected, that is 6 MiB.
+type releaser struct {
+	above     uint64        // releaseAbove, except in tests
+	quiet     *time.Timer   // calls releaseIfQuiet
 	allocated atomic.Uint64 // allocatedBytes when quiet was set
 }
 
-// LimitMemory retunes the garbage collector after each collection to stay below limit, and frees memory after
-// bursts. GOMEMLIMIT and GOGC in the environment take precedence. A limit of 0 means no limit.
-func LimitMemory(limit int64) {
-	if limit <= 0 || os.Getenv("GOMEMLIMIT") != "" || os.Getenv("GOGC") != "" {
+const (
+	quietTime    = time.Second
+	quietBytes   = 256 << 10 // a process is quiet if it allocates less in quietTime
+	releaseAbove = 28 << 20  // a process whose runtime holds less may keep it
+	minUnused    = 2 << 20   // less is not worth a collection
+)
+
+// watchCollections calls awaitQuiet now and after each collection. Every burst causes a collection, so an idle
+// process needs no timer.
+func (r *releaser) watchCollections() {
+	r.awaitQuiet()
+	type garbage struct{ _ [32]byte } // large enough not to share its allocation with a live object
+	runtime.AddCleanup(new(garbage), (*releaser).watchCollections, r)
+}
+
+func (r *releaser) awaitQuiet() {
+	r.allocated.Store(allocatedBytes())
+	r.quiet.Reset(quietTime)
+}
+
+// releaseIfQuiet returns unused memory to the system, if the process is large and has become quiet.
+func (r *releaser) releaseIfQuiet() {
+	if allocatedBytes()-r.allocated.Load() >= quietBytes {
+		r.awaitQuiet()
 		return
 	}
-	// Close to the host's limit, frequent collections are better than being killed. The rest is for sockets and code.
-	debug.SetMemoryLimit(int64(min(hostMemory()/3*2, math.MaxInt64)))
-	h := &heapLimit{bytes: uint64(limit), growth: maxHeapGrowth}
-	for _, name := range []string{"/gc/heap/live:bytes", "/memory/classes/total:bytes",
-		"/memory/classes/heap/released:bytes", "/memory/classes/heap/free:bytes", "/memory/classes/heap/objects:bytes"} {
-		h.samples = append(h.samples, metrics.Sample{Name: name})
-	}
-	h.quiet = time.AfterFunc(math.MaxInt64, h.releaseIfQuiet)
-	h.awaitQuiet()
-	h.afterCollection()
-}
-
-// afterCollection calls adjust after the next collection, and after each one that follows.
-func (h *heapLimit) afterCollection() {
-	type garbage struct{ _ [32]byte }
-	runtime.AddCleanup(new(garbage), func(h *heapLimit) {
-		h.adjust()
-		h.awaitQuiet()
-		h.afterCollection()
-	}, h)
-}
-
-// adjust recomputes the growth. It uses coarse steps, because each change briefly stops all goroutines.
-func (h *heapLimit) adjust() {
-	metrics.Read(h.samples)
-	value := func(i int) uint64 { return h.samples[i].Value.Uint64() }
-	live := value(0)
-	others := value(1) - value(2) - value(3) - value(4)
-	growth := heapGrowth(h.bytes, live, others) / 10 * 10
-	if growth != h.growth {
-		h.growth = growth
-		debug.SetGCPercent(growth)
+	total := readMetric("/memory/classes/total:bytes") - readMetric("/memory/classes/heap/released:bytes")
+	heap := readMetric("/memory/classes/heap/objects:bytes") + readMetric("/memory/classes/heap/free:bytes")
+	unused := int64(heap) - int64(readMetric("/gc/heap/live:bytes"))
+	if total > r.above && unused >= minUnused {
+		debug.FreeOSMemory()
 	}
 }
-
-// If the process allocates little after a burst, Go holds on to the burst's memory for minutes: only a
-// collection frees garbage and the stacks of finished goroutines, and only allocations trigger one.
-const (
-	quietTime  = time.Second
-	quietBytes = 256 << 10 // a process is quiet if it allocates less in quietTime
-	minUnused  = 2 << 20   // less is not worth a collection
-)
 
 // readMetric returns the value of a metric of the Go runtime.
 func readMetric(name string) uint64 {
@@ -91,35 +85,6 @@ func readMetric(name string) uint64 {
 }
 
 func allocatedBytes() uint64 { return readMetric("/gc/heap/allocs:bytes") }
-
-func (h *heapLimit) awaitQuiet() {
-	h.allocated.Store(allocatedBytes())
-	h.quiet.Reset(quietTime)
-}
-
-// releaseIfQuiet returns unused memory to the system, if the process is above its limit and has become quiet.
-func (h *heapLimit) releaseIfQuiet() {
-	if allocatedBytes()-h.allocated.Load() >= quietBytes {
-		h.awaitQuiet()
-		return
-	}
-	total := readMetric("/memory/classes/total:bytes") - readMetric("/memory/classes/heap/released:bytes")
-	heap := readMetric("/memory/classes/heap/objects:bytes") + readMetric("/memory/classes/heap/free:bytes")
-	unused := int64(heap) - int64(readMetric("/gc/heap/live:bytes"))
-	if total > h.bytes && unused >= minUnused {
-		debug.FreeOSMemory()
-	}
-}
-
-// heapGrowth returns the percentage by which the heap may grow between two collections. If possible, the sum
-// of the live heap, the growth and the process's other memory stays below limit.
-func heapGrowth(limit, live, others uint64) int {
-	if live == 0 || live+others >= limit {
-		return minHeapGrowth
-	}
-	headroom := (limit - live - others) * 100 / live
-	return int(min(max(headroom, minHeapGrowth), maxHeapGrowth))
-}
 
 // bufferDivisor limits the memory for device messages to 1/bufferDivisor of the host's memory.
 const bufferDivisor = 8

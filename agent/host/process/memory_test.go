@@ -10,35 +10,19 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// TestHeapGrowth: the growth is smaller near the limit, but never below minHeapGrowth.
-func TestHeapGrowth(t *testing.T) {
-	for _, c := range []struct{ limit, live, others, want uint64 }{
-		{28 << 20, 4 << 20, 6 << 20, 100},
-		{28 << 20, 12 << 20, 7 << 20, 75},
-		{28 << 20, 18 << 20, 9 << 20, 50},
-		{28 << 20, 70 << 20, 20 << 20, 50},
-		{28 << 20, 0, 6 << 20, 50},
-		{1 << 40, 1 << 30, 1 << 20, 100},
-	} {
-		if got := heapGrowth(c.limit, c.live, c.others); got != int(c.want) {
-			t.Errorf("limit %d, live %d, others %d: got %d %%, want %d", c.limit, c.live, c.others, got, c.want)
-		}
-	}
-}
-
-// The garbage of a burst is freed when the process is quiet, unless the process is below its limit.
+// The garbage of a burst is freed when the process is quiet, unless the process is small.
 func TestReleaseAfterBurst(t *testing.T) {
-	collects := func(limit uint64, quiet bool) bool {
-		h := &heapLimit{bytes: limit, quiet: time.NewTimer(time.Hour)}
-		defer h.quiet.Stop()
-		h.awaitQuiet()
+	collects := func(above uint64, quiet bool) bool {
+		r := &releaser{above: above, quiet: time.NewTimer(time.Hour)}
+		defer r.quiet.Stop()
+		r.awaitQuiet()
 		burst := make([]byte, 4*minUnused)
 		runtime.KeepAlive(&burst)
 		if quiet {
-			h.awaitQuiet()
+			r.awaitQuiet()
 		}
 		before := readMetric("/gc/cycles/forced:gc-cycles")
-		h.releaseIfQuiet()
+		r.releaseIfQuiet()
 		return readMetric("/gc/cycles/forced:gc-cycles") > before
 	}
 	await.True(t, func() bool { return collects(1, true) }, "a collection")
@@ -46,7 +30,7 @@ func TestReleaseAfterBurst(t *testing.T) {
 		t.Error("a collection during the burst")
 	}
 	if collects(1<<40, true) {
-		t.Error("a collection below the limit")
+		t.Error("a collection in a small process")
 	}
 }
 
