@@ -57,8 +57,8 @@
 //
 // [Limits] bounds the memory of each client, as well as the total that all clients use for read buffers,
 // delivery queues, subscriptions and topic aliases. An idle connection has no buffers and no goroutine, and
-// is not registered with the Go runtime's poller; see tcp_linux.go. If many connections have input, they take
-// turns; see turns.go.
+// is not registered with the Go runtime's poller; idle_linux.go says why. If many connections have input, they
+// take turns; see turns.go.
 //
 // When a shared limit is reached, the server closes a connection of the user that is using the most.
 // Unauthenticated connections are counted by address; see admit.go.

@@ -13,6 +13,28 @@ import (
 	"cistern/bridge/mqtt/packet"
 )
 
+// This file is the server's own poller. Go's poller can only wake a goroutine that is blocked in a Read, so each quiet
+// client would need a goroutine and its stack, and most of a gateway's clients are quiet most of the time. Two
+// simpler designs were built and measured:
+//
+//	                                             RSS with 10,000 idle clients
+//	this poller                                   55 MiB
+//	Go's poller in its place                      92 MiB
+//	a plain reading goroutine per connection     155 MiB
+//
+// Go's poller saved 536 lines, but one client that waits for each ack took 40 % more CPU time, and a ping three times
+// as much. With plain readers, a rush of backlogs also left messages unacknowledged.
+//
+// The full-stack simulator has no epoll, and neither have the tests on a net.Pipe, so their connections never go idle.
+// After a change here or in tcp_linux.go, rely on these tests, which use real sockets:
+//
+//   - TestIdleConnections and TestSimultaneousSends: going idle, pings, and resuming
+//   - TestIdleConnectionsExpire: the deadlines of idle connections
+//   - TestBytesReadLate and TestLateHandshake: input that is read after its deadline
+//   - TestRushIsThrottled and TestStalledClientsGiveUpTurns: going idle at the end of a turn, or in mid-packet
+//   - TestWebSocketPausesWhileIdle: going idle in the middle of a WebSocket frame or a TLS record
+//   - TestTCPConn: moving a socket into and out of Go's poller
+
 // idle holds the connections of clients that are not sending anything. They have no goroutine, and a buffer
 // only for an incomplete packet. A single goroutine waits for all of them with epoll. A connection gets a
 // goroutine again when bytes arrive, its deadline passes, or it has to be closed.

@@ -62,6 +62,19 @@ func TestIdleConnections(t *testing.T) {
 	await.True(t, func() bool { return g.idleCount() == 0 && g.Connections() == 0 }, "all connections to close")
 }
 
+// An idle connection has no read that could time out, so the poller ends it when its keep alive expires. The later
+// deadline survives the scan for the earlier one.
+func TestIdleConnectionsExpire(t *testing.T) {
+	t.Parallel()
+	g := start(t)
+	never := g.connect(packet.V5, "never", withKeepAlive(0))
+	later := g.connect(packet.V5, "later", withKeepAlive(2))
+	sooner := g.connect(packet.V5, "sooner", withKeepAlive(1))
+	sooner.expectEnd(packet.KeepAliveTimeout)
+	later.expectEnd(packet.KeepAliveTimeout)
+	never.ping()
+}
+
 // tcpPair returns both ends of a TCP connection.
 func tcpPair(t *testing.T) (clientEnd, serverEnd net.Conn) {
 	t.Helper()

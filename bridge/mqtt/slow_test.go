@@ -51,15 +51,23 @@ func (g *gateway) dialOver(l *listener, rate int) *client {
 		nc = tls.Client(nc, &tls.Config{InsecureSkipVerify: true})
 	}
 	c := &client{t: g.t, nc: nc, v: packet.V5}
-	if l.config.WebSocket {
-		c.write([]byte("GET / HTTP/1.1\r\nHost: gateway\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"))
-		in := bufio.NewReaderSize(nc, 256)
-		_, err := http.ReadResponse(in, nil)
-		c.check(err)
-		c.nc = &webSocketClient{Conn: nc, in: in}
-	}
 	c.in = packet.NewReader(c.nc, packet.MaxRemainingLength, nil)
+	if l.config.WebSocket {
+		c.upgrade()
+	}
 	return c
+}
+
+// upgrade adds WebSocket to a client's connection.
+func (c *client) upgrade() *webSocketClient {
+	c.t.Helper()
+	c.write([]byte("GET / HTTP/1.1\r\nHost: gateway\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"))
+	w := &webSocketClient{Conn: c.nc, in: bufio.NewReaderSize(c.nc, 256)}
+	_, err := http.ReadResponse(w.in, nil)
+	c.check(err)
+	c.nc = w
+	c.in = packet.NewReader(c.nc, packet.MaxRemainingLength, nil)
+	return w
 }
 
 // webSocketClient is the client side of a WebSocket connection. It supports frames smaller than 64 KiB.

@@ -23,8 +23,14 @@ import (
 // webSocket carries MQTT in the binary messages of a WebSocket connection (RFC 6455). The first Read performs
 // the handshake.
 //
-// We don't use gorilla/websocket, because its connections cannot be read after a read deadline has expired,
-// and each one has 8 KiB of buffers. This type decodes frames in place in the caller's buffer.
+// We don't use gorilla/websocket, which would save about 120 lines, because its connections cannot be read after a
+// read deadline has expired. Here an expired deadline is a signal rather than a failure: it is how a connection
+// learns that it should go idle or check its keep alive (see conn.checkDeadline), and it can come after any byte of
+// a frame. So all decoding state is in this struct, and the next Read continues where the last one timed out.
+// Frames are decoded in place in the caller's buffer, whereas gorilla has 8 KiB of buffers per connection.
+//
+// The full-stack simulator has no WebSocket clients. TestWebSocketPausesOutlastReads and
+// TestWebSocketPausesWhileIdle cover the timeouts, TestWebSocketFrames the decoding, and TestPaho a real client.
 type webSocket struct {
 	net.Conn // carries the frames
 	listener *Listener

@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"bytes"
+	"crypto/tls"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -9,19 +10,29 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
+	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/base/await"
 )
 
 func overWebSocket(c *setup) { c.Listeners[0].WebSocket = true }
 
 // clientFrame returns a masked frame, as a client would send it.
 func clientFrame(head byte, payload []byte) []byte {
-	b := []byte{head, 0x80 | byte(min(len(payload), 126))}
-	if len(payload) >= 126 {
-		b = binary.BigEndian.AppendUint16(b, uint16(len(payload)))
+	var b []byte
+	switch n := len(payload); {
+	case n < 126:
+		b = []byte{head, 0x80 | byte(n)}
+	case n <= 0xffff:
+		b = binary.BigEndian.AppendUint16([]byte{head, 0x80 | 126}, uint16(n))
+	default:
+		b = binary.BigEndian.AppendUint64([]byte{head, 0x80 | 127}, uint64(n))
 	}
 	key := [4]byte{1, 2, 3, 4}
 	b = append(b, key[:]...)
@@ -64,6 +75,162 @@ func TestWebSocketFrames(t *testing.T) {
 				t.Errorf("%s, %d bytes at a time: got %.20q, response %q, %v; want %.20q, %q, %s", name, step, got, nc.out.String(), err, tc.want, tc.response, tc.err)
 			}
 		}
+	}
+}
+
+// fragmentedPublish is a PUBLISH in three fragments, one for each way to encode a frame's length, with a WebSocket
+// ping after the first.
+type fragmentedPublish struct {
+	payload []byte
+	frames  []byte
+	// pauses are offsets into frames: after each byte of a frame's header (opcode, length, extended length and
+	// mask), after the first bytes of its payload, before its last byte, and between frames.
+	pauses []int
+}
+
+func newFragmentedPublish() fragmentedPublish {
+	f := fragmentedPublish{payload: noise(1, 70_000)}
+	p := packet.Publish{Topic: []byte("photo"), QoS: 1, PacketID: 1, Payload: f.payload}
+	whole := p.AppendTo(nil, packet.V5)
+	for _, frame := range [][]byte{clientFrame(0x02, whole[:21]), clientFrame(0x89, []byte("ping")),
+		clientFrame(0x00, whole[21:300]), clientFrame(0x80, whole[300:])} {
+		for i := range frame {
+			if i < frameHeaderSize(frame)+3 || i == len(frame)-1 {
+				f.pauses = append(f.pauses, len(f.frames)+i)
+			}
+		}
+		f.frames = append(f.frames, frame...)
+	}
+	return f
+}
+
+// expectResponses expects the pong and the PUBACK.
+func (fragmentedPublish) expectResponses(c *client) {
+	c.t.Helper()
+	const want = "\x8a\x04ping"
+	got := make([]byte, len(want))
+	c.nc.SetReadDeadline(time.Now().Add(await.Limit))
+	if _, err := io.ReadFull(c.nc.(*webSocketClient).in, got); err != nil || string(got) != want {
+		c.t.Fatalf("got %q, %v, want the pong %q", got, err, want)
+	}
+	c.expectAckOf(packet.TypePuback, 1)
+}
+
+// expectStored expects n intact copies of the message.
+func (f fragmentedPublish) expectStored(g *gateway, n int) {
+	g.t.Helper()
+	for i, r := range g.expectRecords(n) {
+		if !bytes.Equal(r.Value, f.payload) {
+			g.t.Errorf("record %d differs from the payload that was sent", i)
+		}
+	}
+}
+
+// Each client pauses at a different place in its frames, until the server's read has timed out. The connection keeps
+// its goroutine and reads on, as it does in the middle of an MQTT packet unless the server is crowded.
+func TestWebSocketPausesOutlastReads(t *testing.T) {
+	f := newFragmentedPublish()
+	listeners := transports(t)
+	for _, name := range []string{"ws", "wss"} {
+		t.Run(name, func(t *testing.T) {
+			runInBubble(t, func(g *gateway) {
+				var senders sync.WaitGroup
+				defer senders.Wait()
+				for _, pause := range f.pauses {
+					c := g.dialOver(listeners[name], 0)
+					defer c.nc.Close()
+					c.expectConnack(packet.Success, fmt.Sprint("camera-", pause))
+					unframed := c.nc.(*webSocketClient).Conn
+					senders.Go(func() { // a pipe has no buffer for the pong; if a write fails, the responses are missing
+						unframed.Write(f.frames[:pause])
+						time.Sleep(2 * idleAfter)
+						unframed.Write(f.frames[pause:])
+					})
+					f.expectResponses(c)
+				}
+				f.expectStored(g, len(f.pauses))
+			})
+		})
+	}
+}
+
+// heldConn keeps what is written in held instead of sending it, once held is set.
+type heldConn struct {
+	net.Conn
+	held *bytes.Buffer
+}
+
+func (h *heldConn) Write(b []byte) (int, error) {
+	if h.held != nil {
+		return h.held.Write(b)
+	}
+	return h.Conn.Write(b)
+}
+
+// Each client pauses at a different place in its frames, until its connection has gone idle. The frame continues
+// on another goroutine when the rest arrives.
+func TestWebSocketPausesWhileIdle(t *testing.T) {
+	t.Parallel()
+	f := newFragmentedPublish()
+	for name, tc := range map[string]struct{ encrypted, inRecord bool }{
+		"plain":               {},
+		"between TLS records": {encrypted: true},
+		"in a TLS record":     {encrypted: true, inRecord: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			ca := certstest.New(t, "authority")
+			g := autoCommit(start(t, overWebSocket, func(c *setup) {
+				if tc.encrypted {
+					c.Listeners[0].CertFile, c.Listeners[0].KeyFile = ca.Issue("gateway")
+				}
+			}))
+			g.active.Add(1 << 20) // only a crowded server lets a connection go idle in the middle of an MQTT packet
+
+			type pausedClient struct {
+				*client
+				socket net.Conn
+				rest   []byte
+			}
+			var clients []pausedClient
+			for _, pause := range f.pauses {
+				c := g.dial(packet.V5)
+				wire := &heldConn{Conn: c.nc}
+				c.nc = wire
+				if tc.encrypted {
+					c.secure(&tls.Config{RootCAs: ca.Pool})
+				}
+				unframed := c.upgrade().Conn
+				c.expectConnack(packet.Success, fmt.Sprint("camera-", pause))
+
+				wire.held = new(bytes.Buffer)
+				unframed.Write(f.frames[:pause])
+				cut := wire.held.Len()
+				unframed.Write(f.frames[pause:])
+				if tc.inRecord {
+					cut += 1 + pause%10 // in the next record's header of 5 bytes, or after it
+				}
+				_, err := wire.Conn.Write(wire.held.Next(cut))
+				c.check(err)
+				clients = append(clients, pausedClient{c, wire.Conn, wire.held.Bytes()})
+			}
+			await.True(t, func() bool {
+				conns := g.connectedClients()
+				if len(conns) < len(clients) {
+					t.Fatalf("%d of %d clients are still connected", len(conns), len(clients))
+				}
+				// In this order, since a connection is also idle before it has read anything.
+				hasUnread := slices.ContainsFunc(conns, func(c *conn) bool { return c.unreadSize() > 0 })
+				return !hasUnread && g.idleCount() == len(clients)
+			}, "idle connections")
+
+			for _, c := range clients {
+				_, err := c.socket.Write(c.rest)
+				c.check(err)
+				f.expectResponses(c.client)
+			}
+			f.expectStored(g, len(clients))
+		})
 	}
 }
 
