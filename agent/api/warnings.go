@@ -2,6 +2,22 @@ package api
 
 import "slices"
 
+// This file is the catalog of warnings. It has their texts and properties, and package health/warn has their
+// conditions. Much else is derived from it, so a change reaches further than it seems:
+//
+//   - Codes travel in reports, to gateways and workstations of other versions. A reader replaces the texts of a code
+//     that it knows with its own. So a text can be reworded at any time, but a code must keep its meaning.
+//   - The order of Definitions is the order in which warnings are shown, and a report that is too long drops the last
+//     ones. Codes about lost records must stay above AssertionFailed, from which package fleet concludes that a
+//     truncated report hides no loss.
+//   - Severity and Area select the alert in docs/monitoring/alerts.yml. TestRulesAreComplete checks that each error and
+//     warning has exactly one.
+//   - Effect decides what the health summary says about the safety of messages.
+//   - Private keeps a detail from viewers who may not see devices. Set it when a new condition names one.
+//
+// `make docs` regenerates docs/reference/warnings.md, the list of codes in openapi.yaml, and
+// agent/fleet/testdata/messages.txt, which shows each text as an operator reads it.
+
 // Severity is the urgency of a warning.
 type Severity string
 

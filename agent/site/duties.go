@@ -20,6 +20,34 @@ import (
 	"cistern/segstore/vfs"
 )
 
+// This file keeps a gateway and its site's metadata in step, in both directions. Each has its own goroutine, because
+// a proposal can block, and the replicas must learn of a new leader even then.
+//
+// # From the site to the gateway
+//
+// run passes each committed image to the replicas and to the other parts (apply), and publishes this gateway's state
+// through gossip. It also runs every checkInterval, with the same image, which retries whatever has failed.
+//
+// After a restart, Raft replays its log, so run sees old images first. Whatever leaves a lasting trace (saved cursors,
+// audit records) must skip those, and recognizes them by Core.lastStop.
+//
+// # From the gateway to the site
+//
+// registrar proposes what the site lacks (updateSite): this gateway's registration, and the streams of its config.
+// There is no queue of things to do. mustRegister and newStreams compare the present state with the image, so a failed
+// proposal or a lost response is repaired in the next round.
+//
+// The replicas neither lead nor follow until this process has registered. A registration involves two numbers that are
+// easily confused:
+//
+//   - The store incarnation is chosen by the gateway (storeIdentity). A higher one tells the site that the logs may
+//     have lost their unsynced records. A lower one is rejected, which is how a restored disk is detected
+//     (skipIncarnations).
+//   - The incarnation is assigned by the site in response. It increases with a new store incarnation, and when a fenced
+//     gateway returns, and it invalidates the requests of the previous one.
+//
+// "Incarnations" in gossip/controller/DESIGN.md says what each kind of registration does to ISRs and leaderships.
+
 // checkInterval is how often the site is checked while its metadata does not change.
 const checkInterval = time.Second
 
@@ -28,12 +56,12 @@ const checkInterval = time.Second
 func (s *ReplicatedSite) run(ctx context.Context) error {
 	changed, cancel := s.Quorum.Watch()
 	defer cancel()
-	register := make(chan struct{}, 1)
+	wakeRegistrar := make(chan struct{}, 1)
 	registering, stop := context.WithCancel(ctx)
 	var registrar sync.WaitGroup
 	defer registrar.Wait()
 	defer stop()
-	registrar.Go(func() { s.registrar(registering, register) })
+	registrar.Go(func() { s.registrar(registering, wakeRegistrar) })
 	tick := retry.NewTicker(checkInterval)
 	defer tick.Stop()
 	before := metadata.NewImage()
@@ -44,14 +72,15 @@ func (s *ReplicatedSite) run(ctx context.Context) error {
 		if s.raft.Removed() { // removed while this gateway was disconnected
 			s.markRemoved()
 		}
-		if image := s.Quorum.Image(); image.Site != "" {
+		if image := s.Quorum.Image(); image.Site != "" { // the site has formed
+			// First, so that the replicas never mix the logs of two sites.
 			if err := s.checkOwner(image.Site); err != nil {
 				return err
 			}
 			s.apply(before, image)
 			before = image
-			if s.mustAnnounce(image) {
-				chans.Wake(register)
+			if s.mustUpdateSite(image) {
+				chans.Wake(wakeRegistrar)
 			}
 		}
 		_ = s.Gossip.UpdateMeta(s.gossipUpdate()) // if it does not fit, the next round tries again
@@ -69,7 +98,7 @@ func (s *ReplicatedSite) run(ctx context.Context) error {
 func (s *ReplicatedSite) apply(before, image *metadata.Image) {
 	s.noteArrivals(before, image)
 	s.applyToReplicas(image)
-	s.dropFenced(before, image) // after Apply, so that the aborted requests are retried on the new leader
+	s.dropFenced(before, image) // after the replicas, so that the aborted requests are retried on the new leader
 	for _, notify := range s.subscribers {
 		notify(before, image)
 	}
@@ -86,7 +115,7 @@ func (s *ReplicatedSite) reportJoins(before, image *metadata.Image) {
 	if image.Index <= s.lastStop.Index {
 		return // Raft is replaying its log after a restart
 	}
-	if before.Index < s.lastStop.Index {
+	if before.Index < s.lastStop.Index { // otherwise the first image after a start would show all members as new
 		before = s.lastStop
 	}
 	_, leads := s.Quorum.Leader()
@@ -105,14 +134,16 @@ func (s *ReplicatedSite) reportJoins(before, image *metadata.Image) {
 func (s *ReplicatedSite) saveCursors(before *metadata.Image) {
 	s.savingCursors.Lock()
 	defer s.savingCursors.Unlock()
-	if image := s.Replicas.Image(); !s.isReplayed(image) {
+	if image := s.Replicas.Image(); !s.predatesLastStop(image) {
 		s.cfg.saveCursors(before, image)
 	}
 }
 
-// isReplayed reports whether image is an old one that Raft passes through after a restart. Its cursors must not
+// predatesLastStop reports whether image is an old one that Raft passes through after a restart. Its cursors must not
 // replace the saved ones: if the logs were orphaned then, their records would be sent under other producer IDs.
-func (s *ReplicatedSite) isReplayed(image *metadata.Image) bool {
+//
+// lastStop may include entries that were never committed, so its index counts only until this process has registered.
+func (s *ReplicatedSite) predatesLastStop(image *metadata.Image) bool {
 	return s.isFirstRegistration() && image.Index < s.lastStop.Index
 }
 
@@ -120,13 +151,13 @@ func (s *ReplicatedSite) isReplayed(image *metadata.Image) bool {
 // out.
 func (s *ReplicatedSite) dropFenced(before, image *metadata.Image) {
 	for id, was := range before.Members {
-		m, ok := image.Members[id]
-		newlyFenced := !was.Fenced && (!ok || m.Fenced)
-		restarted := ok && m.Incarnation != was.Incarnation
+		m, isMember := image.Members[id]
+		newlyFenced := !was.Fenced && (!isMember || m.Fenced)
+		restarted := isMember && m.Incarnation != was.Incarnation
 		if newlyFenced || restarted {
 			s.peers.Drop(id)
 		}
-		if newlyFenced {
+		if newlyFenced { // not after a restart: that would close the connections of the new process too
 			s.server.Drop(was.Name)
 		}
 	}
@@ -135,12 +166,13 @@ func (s *ReplicatedSite) dropFenced(before, image *metadata.Image) {
 // storeIdentity returns the store ID and incarnation with which this process registers. ready is false while
 // the journal is in the failed state.
 //
-// The incarnation increases with each start and each recovery of a failed journal, because after either,
+// The store incarnation increases with each start and each recovery of a failed journal, because after either,
 // other gateways may have records that this one lacks. It has a random component, because a disk that was
 // restored from an older image repeats its start count.
 func (s *ReplicatedSite) storeIdentity() (r registration, ready bool) {
 	stats := s.store.Stats()
 	r.storeID = s.cfg.storeName(&s.owner)
+	// The 12 random bits fill a StartStep, except for 4 bits that are left for the failures.
 	r.storeIncarnation = s.starts*metadata.StartStep + s.random<<4 + uint64(stats.Failures) + s.skipped.Load()
 	return r, !stats.Failed
 }
@@ -158,9 +190,9 @@ func (s *ReplicatedSite) skipIncarnations() {
 	}
 }
 
-// mustAnnounce reports whether this gateway has to register or create streams, and there is a Raft leader to
+// mustUpdateSite reports whether this gateway has to register or create streams, and there is a Raft leader to
 // accept the change.
-func (s *ReplicatedSite) mustAnnounce(image *metadata.Image) bool {
+func (s *ReplicatedSite) mustUpdateSite(image *metadata.Image) bool {
 	if leader, _ := s.Quorum.Leader(); leader == "" {
 		return false
 	}
@@ -173,25 +205,31 @@ func (s *ReplicatedSite) mustRegister() bool {
 	want, ready := s.storeIdentity()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	r := s.registered
+	last := s.registered
 	// Read the image with mu held, because both run and registrar call this, and a stale image would look
 	// like a removal.
-	m, isMember := s.Quorum.Image().Members[r.node]
+	m, isMember := s.Quorum.Image().Members[last.node]
 	switch {
 	case isMember:
 		s.joined = true
 		s.removal.clear()
-	case s.joined:
+	case s.joined: // without joined, the image may only be older than the first registration
+		// Registering again would undo the removal.
 		s.markRemoved()
 		return false
 	}
-	changed := r.storeID != want.storeID || r.storeIncarnation != want.storeIncarnation
-	fenced := isMember && m.Incarnation >= r.incarnation && m.Fenced // another disk of this gateway may have registered later
+	// This process has not registered yet, or its journal has failed and recovered since.
+	storeChanged := last.storeID != want.storeID || last.storeIncarnation != want.storeIncarnation
+	// A registration ends a fence. The fence of an earlier incarnation is already over, and the image lags. A later
+	// incarnation counts, because another disk of this gateway may have registered after this one.
+	fenced := isMember && m.Incarnation >= last.incarnation && m.Fenced
+	// The site has assigned an incarnation that this process never heard of. Repeating the registration returns it.
 	sameStore := m.StoreID == want.storeID && m.StoreIncarnation == want.storeIncarnation
-	responseLost := isMember && m.Incarnation > r.incarnation && sameStore
-	outdated := changed || fenced || responseLost
-	newlyRefusing := s.refusesClients.Load() && !r.refusesClients
-	hasNews := newlyRefusing || r.backlog != s.backlogPolicy()
+	responseLost := isMember && m.Incarnation > last.incarnation && sameStore
+	outdated := storeChanged || fenced || responseLost
+	// A registration also carries these two, which can change while the process runs.
+	newlyRefusing := s.refusesClients.Load() && !last.refusesClients
+	hasNews := newlyRefusing || last.backlog != s.backlogPolicy()
 	return ready && (outdated || hasNews)
 }
 
@@ -206,11 +244,12 @@ func (s *ReplicatedSite) markRemoved() {
 	}
 }
 
-// registrar calls announce for each signal on wake, until ctx is canceled.
+// registrar calls updateSite for each signal on wake, until ctx is canceled. After a failure, run wakes it again in each
+// round, so an error is logged only when it changes.
 func (s *ReplicatedSite) registrar(ctx context.Context, wake <-chan struct{}) {
 	lastError := ""
 	for chans.Await(ctx, wake) == nil {
-		err := s.announce(ctx)
+		err := s.updateSite(ctx)
 		if errors.Is(err, metadata.ErrStaleIncarnation) {
 			s.skipIncarnations()
 		}
@@ -224,8 +263,8 @@ func (s *ReplicatedSite) registrar(ctx context.Context, wake <-chan struct{}) {
 	}
 }
 
-// announce registers this gateway if necessary, and creates the streams that the site lacks.
-func (s *ReplicatedSite) announce(ctx context.Context) error {
+// updateSite registers this gateway if necessary, and creates the streams that the site lacks.
+func (s *ReplicatedSite) updateSite(ctx context.Context) error {
 	if s.mustRegister() {
 		s.awaitLeader(ctx)
 		if err := s.register(ctx); err != nil {
@@ -233,7 +272,9 @@ func (s *ReplicatedSite) announce(ctx context.Context) error {
 		}
 	}
 	for _, c := range s.newStreams(s.Quorum.Image()) {
-		if _, err := s.Propose(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}}); err != nil && !errors.Is(err, metadata.ErrNotAllowed) {
+		_, err := s.Propose(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}})
+		// All gateways try this at once. If another was first, with different options, configDiffs reports that.
+		if err != nil && !errors.Is(err, metadata.ErrNotAllowed) {
 			return fmt.Errorf("create stream %q: %w", c.Name, err)
 		}
 	}
@@ -255,7 +296,7 @@ func (s *ReplicatedSite) awaitLeader(ctx context.Context) {
 	}
 }
 
-// seesLeader reports whether gossip sees the raft leader, or this gateway is the leader.
+// seesLeader reports whether gossip sees the Raft leader, or this gateway is the leader.
 func (s *ReplicatedSite) seesLeader() bool {
 	leader, self := s.Quorum.Leader()
 	return self || slices.ContainsFunc(s.Gossip.Members(), func(m gossip.Member) bool {
@@ -263,14 +304,17 @@ func (s *ReplicatedSite) seesLeader() bool {
 	})
 }
 
+// register proposes this gateway's registration, and then lets the replicas act in the incarnation that it got.
 func (s *ReplicatedSite) register(ctx context.Context) error {
 	c := s.config
 	want, ready := s.storeIdentity()
-	if !ready {
+	if !ready { // the journal has failed since mustRegister
 		return nil
 	}
+	// Only the first registration reports a restore. What the replicas have acknowledged since then is on this disk.
+	restored := s.skipped.Load() > 0 && s.isFirstRegistration()
 	r := metadata.Register{Name: c.Gateway.Name, Address: s.Address, Zone: c.Site.Zone, Version: s.cfg.Version,
-		StoreID: want.storeID, StoreIncarnation: want.storeIncarnation, Unclean: s.isUnclean(), Restored: s.skipped.Load() > 0 && s.isFirstRegistration(),
+		StoreID: want.storeID, StoreIncarnation: want.storeIncarnation, Unclean: s.isUnclean(), Restored: restored,
 		Orphans: s.owner.Orphans, Unreplicated: s.unreplicated(), Backlog: s.backlogPolicy()}
 	want.backlog = r.Backlog
 	for _, stream := range c.Streams {
@@ -368,12 +412,12 @@ func (s *ReplicatedSite) newStreams(image *metadata.Image) (missing []metadata.S
 func (s *ReplicatedSite) configDiffs() []string {
 	names := []string{}
 	for name, st := range s.Image().Streams {
-		own, ok := s.config.Stream(name)
-		if metadata.IsAdopted(name) || (!ok && s.Image().IsUndeclared(name)) {
-			continue
+		own, isDeclared := s.config.Stream(name)
+		if metadata.IsAdopted(name) || (!isDeclared && s.Image().IsUndeclared(name)) {
+			continue // no gateway's config has the stream, so there is nothing to disagree with
 		}
 		own = own.Replacing(st.Config)
-		if !ok {
+		if !isDeclared { // it differs only if this gateway refuses to follow the site's options
 			own = s.EffectiveConfig(st.Config)
 		}
 		if own != st.Config {
@@ -384,28 +428,30 @@ func (s *ReplicatedSite) configDiffs() []string {
 	return names
 }
 
-// gossipUpdate returns a function that updates the state of this gateway in gossip.
+// gossipUpdate returns a function that updates the state of this gateway in gossip. It reads the state beforehand,
+// because gossip calls the function with its lock held, and CheckMajority calls into gossip.
 func (s *ReplicatedSite) gossipUpdate() func(*gossip.Meta) {
 	_, incarnation := s.Registration()
 	uplink := s.uplink.UplinkState()
-	isStopped := s.cfg.Health.HasOwn(api.DrainStopped)
+	// Only its own: gateways that repeated each other's warning would keep it alive forever.
+	drainStopped := s.cfg.Health.HasOwn(api.DrainStopped)
 	sendingOrphans := streamBits(s.uplink.SendingOrphans()...)
 	deadLetters := s.uplink.DeadLettered()
 	free, _ := vfs.OS.Free(s.config.Gateway.Data) // 0 if unknown
 	free = free >> diskFreeShift << diskFreeShift
-	fails := s.store.WritesFail()
-	formed := s.ID()
+	diskFailed := s.store.WritesFail()
+	siteID := s.ID()
 	noMajority := s.CheckMajority() != nil
 	return func(m *gossip.Meta) {
-		m.DrainStopped = isStopped
+		m.DrainStopped = drainStopped
 		m.SendingOrphans = sendingOrphans
 		m.NoMajority = noMajority
 		m.HasDeadLetters = deadLetters > 0
-		m.SiteID = formed
+		m.SiteID = siteID
 		m.Incarnation = incarnation
 		m.Uplink = uplink
 		m.DiskFree = free
-		m.DiskFailed = fails
+		m.DiskFailed = diskFailed
 	}
 }
 

@@ -70,8 +70,8 @@ func TestStaleImageIsNotRemoval(t *testing.T) {
 	if err := s.Await(await.Context(t)); err != nil {
 		t.Fatal(err)
 	}
-	await.True(t, func() bool { s.mustAnnounce(s.Agreed()); s.mu.Lock(); defer s.mu.Unlock(); return s.joined }, "the registration")
-	s.mustAnnounce(metadata.NewImage())
+	await.True(t, func() bool { s.mustUpdateSite(s.Agreed()); s.mu.Lock(); defer s.mu.Unlock(); return s.joined }, "the registration")
+	s.mustUpdateSite(metadata.NewImage())
 	if s.removal.isRemoved() {
 		t.Error("a member counts as removed")
 	}

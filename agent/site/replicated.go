@@ -281,7 +281,7 @@ func (s *ReplicatedSite) runQuorum(ctx context.Context) error {
 // Leave saves the drain cursors and hands over the partitions that this gateway leads. It waits up to limit
 // for the site. The "site" component must have stopped, or it would register this gateway again.
 func (s *ReplicatedSite) Leave(limit time.Duration) {
-	if image := s.Quorum.Image(); image.Site != "" && image.Site == s.owner.Site && !s.isReplayed(image) {
+	if image := s.Quorum.Image(); image.Site != "" && image.Site == s.owner.Site && !s.predatesLastStop(image) {
 		s.cfg.saveCursors(metadata.NewImage(), image)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), limit)

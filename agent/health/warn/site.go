@@ -13,6 +13,15 @@ import (
 	"cistern/gossip/metadata"
 )
 
+// This file has the conditions that exist only in a site of several gateways. They follow three rules:
+//
+//   - A normal failover raises nothing. Whatever an election or a restart causes for a moment (no quorum, no leader, a
+//     replica out of sync, a gateway that is not registered) is shown only after api.ElectionGrace.
+//   - Metadata that is known to be stale is ignored. A gateway's copy stops changing if the gateway is removed, or
+//     can't write it (api.Site.HasHandedOver).
+//   - A warning whose subject is one gateway names it with about, because several gateways may raise it. Package
+//     fleet then knows whose problem it is, and Health.HasOwn that it may be hearsay.
+
 const (
 	// linkGrace allows for a second probe of a link, since a single one may fail by chance.
 	linkGrace = 5 * time.Second
@@ -23,6 +32,7 @@ const (
 	maxRoundTrip = 600 * time.Millisecond
 )
 
+// checkSite must be called only if the gateway has a site.
 func (c *check) checkSite() {
 	s := c.Site
 	c.checkSiteSetup()
@@ -32,6 +42,7 @@ func (c *check) checkSite() {
 		return
 	}
 	c.checkQuorum()
+	c.checkParticipation()
 	c.checkVirtualIP()
 	c.checkRepairs()
 	c.checkPartitions()
@@ -42,6 +53,7 @@ func (c *check) checkSite() {
 	}
 }
 
+// checkSiteSetup covers mistakes in the site's setup. No election causes those, so they have no grace period.
 func (c *check) checkSiteSetup() {
 	s := c.Site
 	c.when(s.NameConflict != "", api.SiteConflict, "The gateways at %s. Rename one with `sudo hostnamectl set-hostname NAME`, or with name in [gateway].", s.NameConflict)
@@ -54,41 +66,49 @@ func (c *check) checkSiteSetup() {
 	c.when(s.NoMDNS != "", api.SetupAdvice, "mDNS can't discover gateways: %s.", s.NoMDNS)
 }
 
-// checkQuorum covers the quorum, and this gateway's part in it.
+// checkQuorum covers a site that has too few gateways to change its metadata.
 func (c *check) checkQuorum() {
 	s := c.Site
 	switch {
 	case !s.Formed:
 		c.raise(api.SiteForming, "%s", s.FormingDetail()).after(api.ElectionGrace)
-	case s.NoMajority() == "":
-	case s.Primary() != "":
+	case s.NoMajority() == "": // there is a majority, or it is too early to tell
+	case s.Primary() != "": // the standby has no vote, so it never takes over by itself
 		c.raise(api.SiteNoQuorum, "The primary is missing. To promote the standby, run `cistern site remove %s` on it.", s.Primary()).after(api.ElectionGrace)
 	default:
 		c.raise(api.SiteNoQuorum, "Too few voters are left (%s).", s.NoMajority()).after(api.ElectionGrace)
 	}
+}
+
+// checkParticipation covers the reasons why this gateway takes no part in its site's work. One fault makes several of
+// the cases true, so only the first is reported: the gateway's own faults, then what explains a missing Raft leader, and
+// last its registration and its fence, which follow from any of those.
+func (c *check) checkParticipation() {
+	s := c.Site
 	self := cmp.Or(s.Self(), new(api.Member))
 	inactive := func(format string, args ...any) {
 		c.raise(api.GatewayInactive, format, args...).about(c.Gateway.Name).after(api.ElectionGrace)
 	}
-	slow := s.Names(func(m *api.Member) bool {
+	slowVoters := s.Names(func(m *api.Member) bool {
 		isSlow := m.FlushSeconds > 0 || m.FlushStalls
 		return isSlow && m.Voter && m.State == api.MemberAlive
 	})
-	needsSlowVoter := 2*(s.ReachableVoters()-len(slow)) <= len(s.Quorum.Voters)
+	needsSlowVoter := 2*(s.ReachableVoters()-len(slowVoters)) <= len(s.Quorum.Voters) // the fast ones are no majority
+	failedVoters := s.OthersAlive(func(m *api.Member) bool { return m.Voter && m.DiskFailed })
 	switch {
 	case s.Behind != "":
 		inactive("The other gateways have a newer version, so upgrade this one: %s.", s.Behind)
 	case s.Failure != "":
 		inactive("The site's metadata can't be written: %s. Free up space, or replace the disk.", s.Failure)
-	case s.HasNoQuorum() && len(s.OthersAlive(func(m *api.Member) bool { return m.Voter && m.DiskFailed })) > 0:
+	case s.HasNoQuorum() && len(failedVoters) > 0: // they are alive in gossip, so they seem to count toward a majority
 		c.raise(api.SiteNoQuorum, "A gateway whose disk has failed can't vote. Stop it before you replace or remove it.").after(api.ElectionGrace)
-	case s.HasNoQuorum() && s.IsMajorityReachable() && needsSlowVoter:
-		c.raise(api.SiteNoQuorum, "An election is in progress, and is waiting for slow flushes on %s.", human.Names(slow)).after(api.ElectionGrace)
-	case s.HasNoQuorum() && s.IsMajorityReachable():
+	case s.HasNoQuorum() && s.IsMajorityReachable() && needsSlowVoter: // a vote has to be flushed before it is sent
+		c.raise(api.SiteNoQuorum, "An election is in progress, and is waiting for slow flushes on %s.", human.Names(slowVoters)).after(api.ElectionGrace)
+	case s.HasNoQuorum() && s.IsMajorityReachable(): // the voters are there and their disks work, which leaves the site port
 		inactive("The others are reachable by gossip, but not by TCP. Allow TCP to and from %s, and check advertise in [site].", self.Address)
-	case s.Formed && s.WaitsFor != "":
+	case s.Formed && s.WaitsFor != "": // before the site has formed, SiteForming shows WaitsFor
 		inactive("The gateway is not registered yet: %s.", s.WaitsFor)
-	case self.Fenced && s.NoMajority() == "":
+	case self.Fenced && s.NoMajority() == "": // without a majority no fence can end, and checkQuorum reports that
 		inactive("The site considers the gateway dead. Check the network between the gateways.")
 	}
 	c.when(self.Evacuated, api.Maintenance, "The gateway is evacuated. To let it lead partitions again, run `cistern site evacuate %s --undo`.", self.Name)
@@ -98,12 +118,12 @@ func (c *check) checkQuorum() {
 func (c *check) checkMember(m *api.Member) {
 	c.when(m.IsDead(), api.GatewayDown, "%s does not respond.", m.Name).about(m.Name)
 	if m.State != api.MemberAlive {
-		return
+		return // what it last gossiped may no longer be true
 	}
 	shortestFlush := float64(m.FlushSeconds) - 0.5 // gossip rounds it
 	c.when(m.FlushSeconds > 0, api.DiskFailing, "A flush on %s takes at least %.1f s.", m.Name, shortestFlush).about(m.Name).after(diskGrace)
 	if m.Self {
-		return
+		return // other checks report the rest at first hand, with the reasons
 	}
 	isRegistered := c.Site.Formed && c.Site.WaitsFor == "" // otherwise this gateway's member list may be out of date
 	c.when(isRegistered && m.ID == 0, api.GatewayInactive, "%s is not registered yet.", m.Name).about(m.Name).after(api.ElectionGrace)
@@ -111,7 +131,8 @@ func (c *check) checkMember(m *api.Member) {
 	c.when(m.HasDeadLetters, api.DeadLettersQueued, "They are in the dead-letter queue of %s.", m.Name).about(m.Name)
 }
 
-// checkLinks covers the network between m and the other gateways that are alive.
+// checkLinks covers the network between m and the other gateways. It leaves out those that are down, which would look
+// like faulty links, but not the suspected ones, since a faulty link causes suspicion.
 func (c *check) checkLinks(m *api.Member) {
 	if !m.IsPresent() {
 		return
@@ -126,31 +147,34 @@ func (c *check) checkLinks(m *api.Member) {
 	}
 }
 
-// checkReplicas covers the replicas on m that are out of sync.
+// checkReplicas covers the replicas on m that are out of sync. It raises one finding per gateway rather than per
+// partition, since a gateway that is down has all of them out of sync.
 func (c *check) checkReplicas(m *api.Member) {
 	count := 0
-	hasSpare := false
-	reason := ""
+	hasSpare := false // a registered gateway could take over one of them
+	fetchError := ""  // of this gateway's replicas, so it says nothing about another m
 	for _, p := range c.Partitions() {
 		isOutOfSync := p.UnderReplicated && slices.Contains(p.Replicas, m.Name) && !slices.Contains(p.ISR, m.Name)
 		if !isOutOfSync || c.Site.HasHandedOver(p) {
 			continue
 		}
 		count++
-		reason = cmp.Or(reason, p.FetchError)
+		fetchError = cmp.Or(fetchError, p.FetchError)
 		hasSpare = hasSpare || slices.ContainsFunc(c.Site.Members, func(o api.Member) bool {
 			return o.State == api.MemberAlive && o.ID != 0 && !slices.Contains(p.Replicas, o.Name)
 		})
 	}
+	if count == 0 {
+		return
+	}
 	var f *finding
 	replicas := human.Plural(count, "replica")
-	switch left := c.Site.ReplaceSeconds - c.now.Sub(m.Since).Seconds(); {
-	case count == 0:
-		return
-	case m.Self && reason != "":
-		f = c.raise(api.UnderReplicated, "%s has %s out of sync, and can't catch up: %s.", m.Name, replicas, reason)
-	case !m.IsPresent() && hasSpare && left > 0:
-		f = c.raise(api.UnderReplicated, "%s has %s out of sync, which other gateways take over in %s.", m.Name, replicas, human.Seconds(left))
+	secondsToReplace := c.Site.ReplaceSeconds - c.now.Sub(m.Since).Seconds()
+	switch {
+	case m.Self && fetchError != "":
+		f = c.raise(api.UnderReplicated, "%s has %s out of sync, and can't catch up: %s.", m.Name, replicas, fetchError)
+	case !m.IsPresent() && hasSpare && secondsToReplace > 0:
+		f = c.raise(api.UnderReplicated, "%s has %s out of sync, which other gateways take over in %s.", m.Name, replicas, human.Seconds(secondsToReplace))
 	default:
 		f = c.raise(api.UnderReplicated, "%s has %s out of sync.", m.Name, replicas)
 	}
@@ -167,19 +191,23 @@ func (c *check) checkVirtualIP() {
 // checkStreams covers the records that only this gateway has: unacknowledged and orphaned ones.
 func (c *check) checkStreams() {
 	for _, s := range c.Streams {
+		// Records wait during every election, so only old ones count.
 		if u := s.Unacked; u != nil && u.OldestSeconds >= api.ElectionGrace.Seconds() && !metadata.IsReserved(s.Name) {
 			c.raise(api.MessagesUnacked, "The gateway is holding %s of stream %s because %s.", human.Plural(u.Records, "message"), s.Name, cmp.Or(u.Reason, "the leader has not responded"))
 		}
-		if s.Origin == "" {
+		if s.Origin == "" { // not orphaned
 			continue
 		}
-		single := digest.SingleCopies(c.Document, &s)
-		c.when(single > 0, api.UnderReplicated, "Keep this disk: it has the only copy of %s of %s, from before a change of site or an election.", records(single), s.Origin)
+		singleCopies := digest.SingleCopies(c.Document, &s)
+		c.when(singleCopies > 0, api.UnderReplicated, "Keep this disk: it has the only copy of %s of %s, from before a change of site or an election.", records(singleCopies), s.Origin)
+		// Unless the site has adopted the stream, the uplinks of the other gateways are of no use to it.
 		c.when(metadata.IsGatewayLocal(s.Name) && c.Uplink.State == status.UplinkNone, api.ConfigInvalid,
 			"Only this gateway can send %s of %s from its previous site. Give it an [uplink], or see docs/guides/carry.md.", records(s.Backlog.Records), s.Origin)
 	}
 }
 
+// checkPartitions covers replicas that can't make progress, and partitions without a leader. The latter are grouped by
+// what they wait for, because one dead gateway can leave many of them.
 func (c *check) checkPartitions() {
 	c.when(c.Site.ReplicaError != "", api.TaskFailed, "A replica can't be opened: %s.", c.Site.ReplicaError)
 	var leaderless human.Groups
@@ -200,7 +228,8 @@ func (c *check) checkPartitions() {
 	}
 }
 
-// checkRepairs covers the records that this gateway's disk has lost, and that other gateways may have.
+// checkRepairs covers the records that this gateway's disk has lost, and that other gateways may have. They don't count
+// as lost while the repair is pending. The cases differ in what an operator can do about it.
 func (c *check) checkRepairs() {
 	for _, r := range c.Site.Repairing {
 		id := metadata.PartitionID{Stream: r.Stream, Partition: r.Partition}
@@ -211,9 +240,9 @@ func (c *check) checkRepairs() {
 		case len(r.Awaits) > 0:
 			c.raise(api.RecordsUnreadable, "Offsets %d to %d of %s are damaged. Make sure that %s is running and reachable, since it may have a copy. Only if it is permanently gone, run `cistern site remove NAME`.",
 				r.First, r.Last, id, strings.Join(r.Awaits, " or "))
-		case c.ownsBacklog():
+		case c.ownsBacklog(): // an error, since the drain may depend on this disk
 			c.raise(api.RecordsUnreadable, "Offsets %d to %d of %s can't be repaired: %s. Free up space, or replace the disk.", r.First, r.Last, id, r.Reason)
-		case !c.Storage.Failed:
+		case !c.Storage.Failed: // only a warning, and one that StoreFailed would make redundant
 			c.raise(api.DiskFailing, "Offsets %d to %d of %s can't be repaired: %s.", r.First, r.Last, id, r.Reason)
 		}
 	}
