@@ -1,25 +1,34 @@
 package config
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
+	"cistern/bridge/mqtt/topicmap"
 	"cistern/gossip/base/await"
 )
 
 const bridgeTable = "[[bridge]]\nname = 'b'\nurl = 'mqtt://h'\nclient_id = 'c'\n"
 
 func TestBridgeDefaults(t *testing.T) {
-	for options, want := range map[string]string{
-		"topics = ['a', { filter = 'b', qos = 0, direction = 'in' }]":       "[{a out 1  } {b in 0  }] false",
-		"clean_session = true\n[[bridge.topics]]\nfilter = 'a'":             "[{a out 1  }] true",
-		"clean_session = true\nlocal_clean_session = false\ntopics = ['a']": "[{a out 1  }] false",
+	type bridge struct {
+		Topics            []topicmap.Rule
+		LocalCleanSession bool
+	}
+	a := topicmap.Rule{Filter: "a", Direction: "out", QoS: 1}
+	b := topicmap.Rule{Filter: "b", Direction: "in", QoS: 0}
+	for options, want := range map[string]bridge{
+		"topics = ['a', { filter = 'b', qos = 0, direction = 'in' }]":       {Topics: []topicmap.Rule{a, b}},
+		"clean_session = true\n[[bridge.topics]]\nfilter = 'a'":             {Topics: []topicmap.Rule{a}, LocalCleanSession: true},
+		"clean_session = true\nlocal_clean_session = false\ntopics = ['a']": {Topics: []topicmap.Rule{a}},
 	} {
 		c, err := Parse("f", []byte(bridgeTable+options))
 		await.NoError(t, err)
-		if got := fmt.Sprint(c.Bridges[0].Topics, c.Bridges[0].LocalCleanSession); got != want {
-			t.Errorf("%s: got %s, want %s", options, got, want)
+		got := bridge{Topics: c.Bridges[0].Topics, LocalCleanSession: c.Bridges[0].LocalCleanSession}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("%s (-want +got):\n%s", options, diff)
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package config
 
 import (
-	"fmt"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -104,17 +103,22 @@ func TestAdvertiseHost(t *testing.T) {
 }
 
 func TestSiteDefaults(t *testing.T) {
-	for text, want := range map[string]string{
-		"":                                      ":7610 :7611 true",
-		"gossip = '127.0.0.2:1'":                "127.0.0.2:1 127.0.0.2:7611 true",
-		"listen = '[::1]:1'":                    "[::1]:7610 [::1]:1 true",
-		"mdns = false":                          ":7610 :7611 false",
-		"join = ['10.0.0.5:7610']":              ":7610 :7611 false",
-		"join = ['10.0.0.5:7610']\nmdns = true": ":7610 :7611 true",
+	type network struct {
+		gossip, listen string
+		mdns           bool
+	}
+	for text, want := range map[string]network{
+		"":                                      {gossip: ":7610", listen: ":7611", mdns: true},
+		"gossip = '127.0.0.2:1'":                {gossip: "127.0.0.2:1", listen: "127.0.0.2:7611", mdns: true},
+		"listen = '[::1]:1'":                    {gossip: "[::1]:7610", listen: "[::1]:1", mdns: true},
+		"mdns = false":                          {gossip: ":7610", listen: ":7611", mdns: false},
+		"join = ['10.0.0.5:7610']":              {gossip: ":7610", listen: ":7611", mdns: false},
+		"join = ['10.0.0.5:7610']\nmdns = true": {gossip: ":7610", listen: ":7611", mdns: true},
 	} {
 		c, err := Parse("f", []byte(withKey+text))
-		if got := fmt.Sprint(c.Site.Gossip, " ", c.Site.Listen, " ", c.Site.MDNS); err != nil || got != want {
-			t.Errorf("%s: got %s, %v; want %s", text, got, err, want)
+		got := network{gossip: c.Site.Gossip, listen: c.Site.Listen, mdns: c.Site.MDNS}
+		if err != nil || got != want {
+			t.Errorf("%s: got %+v, %v; want %+v", text, got, err, want)
 		}
 	}
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io/fs"
 	"maps"
 	"net/http"
@@ -165,14 +164,13 @@ func TestRunsAtTheSameTime(t *testing.T) {
 		})
 	}
 	runs.Wait()
-	var got []string
+	isFirst := map[string]bool{}
 	for _, drive := range drives {
 		d, err := card.Open(drive)
 		await.NoError(t, err)
-		got = append(got, fmt.Sprint(d.Identity.Gateway, " ", d.Identity.FirstOfSite))
+		isFirst[d.Identity.Gateway] = d.Identity.FirstOfSite
 	}
-	slices.Sort(got)
-	if diff := cmp.Diff([]string{"gateway-1 true", "gateway-2 false", "gateway-3 false"}, got); diff != "" {
+	if diff := cmp.Diff(map[string]bool{"gateway-1": true, "gateway-2": false, "gateway-3": false}, isFirst); diff != "" {
 		t.Errorf("the names, and which card starts the site:\n%s", diff)
 	}
 }
