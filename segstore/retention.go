@@ -19,20 +19,21 @@ import (
 // # Records and files
 //
 // A record is first written to a segment, a fixed-size part of a journal that all logs of a lane (a priority class)
-// share. A segment is sealed once the lane has moved on to the next. The repacker may later copy the record to a pack,
-// a compressed file of one log. Deletion therefore has two steps:
+// share. A commit is one synced write to it. When the lane moves on, it seals the segment with a footer, an index of
+// its records. The repacker may later copy the record to a pack, a compressed file of one log. Deletion has two steps:
 //
 //  1. Records are deleted by advancing their log's start offset (deleteBelow), so always oldest first.
 //  2. A file is freed once each of its records is deleted or has a copy in a pack. A pack is then removed. A segment's
 //     file, called a slot, goes back to the pool (pool.go) and is overwritten by a later segment.
 //
 // The journal also holds state entries: small values such as the logs' start offsets and the drain's cursors. Each
-// segment begins with a snapshot of them, from which Open recovers.
+// segment begins with a snapshot of them (or of the next part, if there are many), from which Open recovers.
 //
 // # What may be deleted
 //
-// A record is released once nobody depends on it (Log.Released): the upstream has acknowledged it, or its table has a
-// newer value. In a stream that is never drained, every committed record is released unless Log.Pin holds it. To
+// The drain sends records to the upstream, and those that are not acknowledged yet are the backlog. A record is
+// released once nobody depends on it (Log.Released): the upstream has acknowledged it, or its table (a key-value log)
+// has a newer value. In other streams that are never drained, every record is released unless Log.Pin holds it. To
 // delete a record that is not released is to drop it. That loses data, so it happens only if the stream's config asks
 // for it, and it is counted and logged. Three main rules (deleteRule) say what may be deleted:
 //
@@ -42,19 +43,22 @@ import (
 //	allowDroppable        at any age          at any age, if the stream's WhenFull is DropOldest
 //
 // Records have expired if they are older than their stream's RetentionTime, or if the stream is larger than its
-// RetentionBytes. The first rule applies all the time, and the other two only when space runs out. Ages are measured on
-// the store's own clock (storeClock.age), so a jump of the wall clock deletes nothing.
+// RetentionBytes. The first rule applies all the time, and the other two only when space runs out. Records are dated by
+// the store's age, the total time that it has been open, so a jump of the wall clock deletes nothing. Only expiry.go
+// also counts the time that it was closed (downtime.go).
 //
 // No rule deletes records at or above the high watermark (Log.needs), or those of a partition whose name the disk has
-// lost. A segment also stays for as long as Open needs it: for its snapshot of the state entries, or for a truncation
-// (freeSegment).
+// lost. A segment also stays for as long as Open needs it: for its snapshot of the state entries, or for the entry
+// that says that a replica's log was truncated (freeSegment).
 //
 // # Who deletes
 //
 //   - Store.Run calls applyRetention, which frees the expired and the repacked files of each lane, oldest first.
 //   - expiry.go, mostly on a goroutine of its own, enforces the time limit of allowExpired more precisely: it deletes
-//     records within a minute, even in the middle of a file. It leaves their segments to applyRetention (reviewExpired).
-//   - A lane that needs a slot frees files itself, in the middle of a commit; see space.go.
+//     records within a minute, even in the middle of a file, except in tables and the downlink. It leaves their
+//     segments to applyRetention (reviewExpired).
+//   - A lane that needs a slot frees files itself, in the middle of a commit. So does Run for a full lane, and the
+//     repacker's goroutine for a store above its limit; see space.go.
 //
 // Each holds Store.reclaimMu from its final check to the deletion. The lock order is lane.writeMu, repacker.lock,
 // reclaimMu, Log.mu. A commit may thus be waiting for reclaimMu, so its holder must never wait for a commit.
@@ -72,7 +76,7 @@ import (
 //     list of the live segments (lane.appendState). The snapshot that begins each segment has that list too.
 //  4. Only then is the slot reused or the pack removed (pool.makeSpare, pool.removeFreedPacks).
 //
-// A crash before step 3 can only bring the records back, and they are deleted again.
+// A crash before step 3 can only bring the records back.
 
 // ---- Rules ----
 
@@ -81,7 +85,7 @@ import (
 type deleteRule func(l *Log, c metadata.StreamConfig, next int64) bool
 
 // needs reports whether the log has records below next that must stay, given the rule. Records at or above the high
-// watermark always must: they are not committed yet, so followers may still have to fetch them.
+// watermark always must, because followers may still have to fetch them.
 func (l *Log) needs(next int64, rule deleteRule) bool {
 	c, _ := l.store.Stream(l.Partition().Stream)
 	return next > l.StartOffset() && (next > l.HighWatermark() || !rule(l, c, next))
@@ -150,8 +154,8 @@ func (l *Log) BacklogExceedsRetention() bool {
 
 // ---- The periodic pass ----
 
-// retentionInterval is the longest time between two calls of applyRetention. Run also wakes up when a segment is sealed
-// or repacked, and when records are released in a full lane.
+// retentionInterval is how often Run calls applyRetention. Run also wakes up when a segment is sealed or repacked, and
+// when records are released in a full lane.
 const retentionInterval = 5 * time.Second
 
 // applyRetention frees the files whose records have expired or been repacked. It acquires reclaimMu.
@@ -194,8 +198,8 @@ func (s *Store) applyRetention() {
 const maxCopiedPerFreed = 4
 
 // reviewExpired decides how to get back the space of the records that expiry.go has deleted from a sealed segment. If
-// the segment needs no others, it is redundant, and can be freed out of turn. If a few others would keep it for long, it
-// is wasteful, and the repacker copies them at once. reclaimMu must be held.
+// its other records are all in packs, it is redundant, and can be freed out of turn. If only a few would keep it for
+// long, it is wasteful, and the repacker copies them at once. reclaimMu must be held.
 func (s *Store) reviewExpired(seg *segmentInfo) {
 	seg.hasNewlyExpired = false
 	index, err := s.summary(seg)
@@ -326,8 +330,8 @@ func (s *Store) freeReplacedPacks(settledBy time.Duration) (freed bool) {
 
 // ---- Deleting records ----
 
-// BeforeFree registers fn to be called before retention advances any log's start offset to start. fn may read
-// the log. It must not append or wait for a commit, because a commit may itself be waiting for the space.
+// BeforeFree registers fn to be called before retention advances any log's start offset to start. fn runs under
+// reclaimMu, and may read the log. It must not append or wait for a commit, which may itself be waiting for the space.
 func (s *Store) BeforeFree(fn func(log *Log, start int64)) {
 	s.reclaimMu.Lock()
 	defer s.reclaimMu.Unlock()

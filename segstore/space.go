@@ -19,10 +19,11 @@ import (
 // serve the site, so the last slots are off limits to some writes, depending on their spaceClass:
 //
 //	forBacklog   records that will be drained   must leave the reserved slots free, and the local reserve freeable
-//	forLocal     all other records              must leave the reserved slots free (reservedSlots)
+//	forLocal     local records: all others      must leave the reserved slots free (reservedSlots)
 //	forState     state entries and truncations  may take any slot, and even exceed the limit
 //
-// The local reserve (reserve.go) is a number of slots that need not be empty, as long as their records may be deleted.
+// The local reserve (reserve.go) is a number of slots that the backlog leaves to local records. They need not be empty,
+// as long as allowDroppable could free them. A backlog checks that before the steps below (repackUntilFreeable).
 //
 // # When space runs out
 //
@@ -35,8 +36,8 @@ import (
 //  4. It drops the backlog of streams whose WhenFull is DropOldest.
 //
 // Steps 1 and 4 begin with the lane of the lowest priority, and take the oldest files of a lane first. A backlog never
-// causes drops in a lane of higher priority than its own. As a last step, local records may raise the limit if records
-// that must stay have taken up the local reserve (extendLimit).
+// causes drops in a lane of higher priority than its own, but local records may. As a last step, they may also raise
+// the limit if records that must stay have taken up the local reserve (extendLimit). State entries only take step 1.
 //
 // If all that fails, the append fails with ErrFull, and the lane is marked full for its space class. The logs of that
 // class then report the Condition Full, and producers stop submitting. The backlog stays, and reading and draining go on.
@@ -51,8 +52,8 @@ import (
 //
 // # Returning space
 //
-// Unused slots are kept for a while, because creating one usually means zeroing it. The repacker's goroutine deletes
-// those that exceed the limit or have long been surplus (trimJournal).
+// A slot that is ready for reuse is spare. Spare slots are kept for a while, because creating one usually means zeroing
+// it. The repacker's goroutine deletes those that exceed the limit or have been surplus for some time (trimJournal).
 
 // ---- Finding space ----
 
@@ -93,9 +94,9 @@ func (s *Store) takeSlot(ln *lane, class spaceClass) (uint32, error) {
 const reserveDivisor = 4
 
 // reservedSlots returns the number of slots that records must leave free. State entries need one when the
-// disk is full, because drain cursors must be saved before segments can be freed. Each lane needs one,
-// because a freed slot is only usable once the lane's next snapshot is on disk. Repacking needs the space of
-// a second slot, because it writes a pack before freeing anything. These uses share the slots.
+// disk is full, because drain cursors must be saved before segments can be freed. Each used lane gets one, within
+// reserveDivisor, because it may have to start a segment to write the list that makes freed slots usable. Repacking
+// needs the space of a second slot, because it writes a pack before freeing anything. These uses share the slots.
 func (s *Store) reservedSlots() int {
 	slots := min(s.usedLanes(), max(1, int(s.pool.maxBytes/s.pool.size/reserveDivisor)))
 	if s.pool.canReserveForRepacking() {
@@ -167,9 +168,9 @@ func (s *Store) findSpace(ln *lane, slots int, class spaceClass) error {
 	return nil
 }
 
-// repackUntilFreeable reports whether the given number of slots could be freed, repacking first if necessary. To
-// establish that, it only frees data that has a copy in packs, since subscribers may still need the records in the
-// local reserve.
+// repackUntilFreeable reports whether the given number of slots could be freed, repacking first if necessary. It
+// deletes records only to restore the reserved slots. Beyond that it only frees data that has a copy in packs, since
+// subscribers may still need the records in the local reserve.
 func (s *Store) repackUntilFreeable(ln *lane, slots int) bool {
 	for !s.canFree(slots) {
 		// Repacking uses the space of the reserved slots, which its last pass may have consumed.
@@ -232,7 +233,7 @@ func (s *Store) freeOldestIn(ln *lane, rule deleteRule) bool {
 }
 
 // reopenLanes looks for space on behalf of full lanes, and makes freed space usable. Producers do not submit to a full
-// lane, so no commit would do either. Run calls it with no lock held.
+// lane, so there is no commit to do these things. Run calls it with no lock held.
 func (s *Store) reopenLanes() {
 	for _, ln := range s.lanes {
 		for _, class := range []spaceClass{forLocal, forBacklog} {
@@ -284,8 +285,8 @@ func (s *Store) canFree(slots int) bool {
 	return missing <= 0 || s.droppableBytes(context.Background(), missing) >= missing
 }
 
-// droppableBytes returns the size of the sealed segments and packs that allowDroppable would free. It stops counting
-// once it exceeds atMost or ctx is canceled.
+// droppableBytes estimates the size of the sealed segments and packs that allowDroppable would free, including segments
+// that would have to be repacked first (see isNeeded). It stops counting once it exceeds atMost or ctx is canceled.
 func (s *Store) droppableBytes(ctx context.Context, atMost int64) (bytes int64) {
 	for _, l := range s.Logs() {
 		for _, p := range l.packsIn(allOffsets) {
@@ -359,8 +360,8 @@ func (s *Store) isNeeded(seg *segmentInfo) bool {
 
 const (
 	// rotationPeriod is how long the journal keeps all of its pool.journalSlots after it has filled a segment that was
-	// then repacked. It only grows to that size if it is four times as busy, so that it does not keep deleting and
-	// creating slots.
+	// then repacked. It only grows to that size if it filled that segment within the last quarter of this period, so
+	// that it does not keep deleting and creating slots.
 	rotationPeriod = 2 * time.Hour
 	// surplusDelay is how long slots must be surplus before they are deleted. A busy journal reuses them sooner.
 	surplusDelay = 15 * time.Second
@@ -404,8 +405,8 @@ func (s *Store) findSurplus() {
 // by the snapshot that makes freed slots usable.
 const minSpareSlots = 1
 
-// trimJournal deletes spare slots that exceed the limit or are surplus. It runs on the repacker's goroutine, and
-// pauses as repacking does.
+// trimJournal deletes spare slots that exceed the limit or are surplus. Above the limit, it first deletes released
+// records. It runs on the repacker's goroutine, and pauses as repacking does.
 func (s *Store) trimJournal(ctx context.Context) {
 	if s.pool.exceedsMaxBytes() || s.pool.extraSlots() > 0 {
 		s.extendLimit()  // also takes back the part of an extension that is no longer needed

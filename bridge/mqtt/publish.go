@@ -21,8 +21,9 @@ import (
 //  2. The topic's route selects a partition, and the message becomes a record (submit).
 //  3. The Appender copies the record and returns (store). The connection goes on to the next packet, so many
 //     messages of one client can share a commit.
-//  4. When the record is committed, the Appender calls conn.Complete, which settles the entry. Partitions commit
-//     independently, but acks must be in PUBLISH order, so an ack is queued only once all earlier entries are settled.
+//  4. When the record is committed (or sooner, if its stream's acks is 0 or 1), the Appender calls conn.Complete, which
+//     settles the entry: it records the result. Partitions commit independently, but acks must be in PUBLISH order, so
+//     an ack is queued only once all earlier entries are settled.
 //  5. After the last record of the commit, the Appender calls conn.Flush, and a writer sends the acks together.
 //
 // The ack is a PUBACK at QoS 1 and a PUBREC at QoS 2; incoming.go has the rest of QoS 2. A QoS 0 message has
@@ -42,39 +43,41 @@ import (
 // Early delivery spares a QoS 0 message the wait for its commit. The message is offered before it is stored, and
 // whether or not that succeeds.
 //
-// Unstored delivery keeps the site's devices talking to each other when the backlog has filled a disk, which can
-// last for weeks. A live copy, which is the message in memory, takes the place of the record. It is delivered at
-// QoS 0, and retained if it has that flag. If the Appender or the client's disk quota reports a full disk at once, the
-// copy is made then (publishUnstored). But the leader may report it later, or be stuck behind full followers, and by
-// then the packet is gone. So while a disk is nearly full, or was full recently, the copy is made beforehand and kept
-// in a watchList until the result is known (store).
+// Unstored delivery keeps the site's devices talking to each other when the backlog, the records not yet drained to the
+// upstream, has filled a disk. That can last for weeks. A live copy, which is the message in memory, takes the place of
+// the record. It is delivered at QoS 0, and retained if it has that flag. If the Appender or the client's disk quota
+// reports a full disk at once, the copy is made then (publishUnstored). But the leader may report it later, or be stuck
+// behind full followers, and by then the packet is gone. So while a disk is nearly full, or was full recently, the copy
+// is made beforehand and kept in a watchList until the result is known (store).
 //
 // A QoS 0 message can take several ways, and the fan-out delivers it to each subscriber only once. A QoS 1
-// message that was delivered unstored arrives again from the log, once its publisher has resent it and there is
-// space. QoS 2 allows no such duplicate, so it only ever comes from the log.
+// message that was delivered unstored arrives again from the log once there is space, and it or its resend is
+// committed. QoS 2 allows no such duplicate, so it only ever comes from the log.
 //
 // # Messages that are not stored
 //
 //	cause                                   QoS 0                        QoS 1 and 2
-//	invalid packet                          connection closed            connection closed
-//	an invalid packet, repeated             rejected                     rejected
-//	too large, no route, not permitted      rejected                     rejected
+//	invalid or (MQTT 5) oversized packet    connection closed            connection closed
+//	the same, repeated or with DUP          rejected                     rejected
+//	other size limits, no route, denied     rejected                     rejected
+//	drained by this site and brought back   ignored                      acknowledged and ignored
 //	disk full, or quota used up             dropped, but goes unstored   deferred; QoS 1 also goes unstored
-//	no buffer space in the Appender         dropped, unless it is large  the connection waits
+//	no buffer space in the Appender         dropped; a large one waits   the connection waits
 //	other errors, such as too few replicas  dropped                      deferred
 //
 // A message that can never be stored is rejected (rejectMessage). It goes to the stream for rejected messages instead
-// of its own. At QoS 1 and 2 it is then acknowledged, in MQTT 5 with an error code, because the client would otherwise
-// resend it forever.
+// of its own, up to a rate limit. At QoS 1 and 2 it is then acknowledged, in MQTT 5 with an error code, because the
+// client would otherwise resend it forever. If that stream can't take it right now, it is deferred.
 //
 // A message that may be stored later is deferred (deferAck), and not acknowledged. Clients resend only when they
 // reconnect, so the connection is closed after Limits.ResendDelay. Until then, the client's later QoS 1 and 2 messages
 // for that partition are deferred too, to keep them in order. There are two exceptions to that delay:
 //
 //   - While the disk is full, resending is pointless. A client that takes part in local traffic, because it subscribes,
-//     has a will, or publishes at QoS 0 or to a local stream, stays connected until there is space (shouldResend).
+//     has a will, or publishes at QoS 0 or to a local (never drained) stream, stays connected until there is space
+//     (shouldResend).
 //   - If a record fails after the Appender has accepted it, later ones may already be on their way. The connection is
-//     then closed at once, whatever the cause (conn.Complete).
+//     then closed as soon as the earlier entries are settled, whatever the cause (conn.acknowledge).
 //
 // # Goroutines and locks
 //
@@ -84,9 +87,9 @@ import (
 //	goroutine           does                                    holding
 //	serving             adds, settles and defers entries        conn.mu, which it releases while it waits for acks
 //	                    queues an early message                 the fan-out's read lock
-//	                    queues a live copy                      unstored.mu
+//	                    queues a live copy                      unstored.mu, after watchList.mu if it was watched
 //	                    calls the Appender, which may block     nothing
-//	Appender, per lane  Complete, Flush                         conn.mu
+//	Appender            Complete, Flush                         conn.mu
 //	                    queues or frees a watched copy          watchList.mu, then unstored.mu; so does the list's timer
 //	writer              writes the acks                         conn.mu to take the output, nothing while it waits
 //	runUnstored         hands live copies to the fan-out        the fan-out's read lock
@@ -216,7 +219,7 @@ func (c *conn) publishQoS0(p *packet.Publish) {
 func (c *conn) publishReliable(p *packet.Publish, seq uint64) {
 	d := c.routeCache.find(p.Topic, c.router, c.client)
 	// Once a message is deferred, storing a later one in its partition would put that ahead of the resend. But a
-	// message that subscribers can get unstored must go on to submit, where store rejects it for the same cause.
+	// message that subscribers can get unstored must go on to submit, where store fails with the same cause.
 	if cause := c.deferred.cause(d.partition); cause != nil {
 		if goesUnstored := mayGoUnstored(p) && errors.Is(cause, ingest.ErrFull); !goesUnstored {
 			c.deferAck(d, seq, cause)
@@ -225,13 +228,13 @@ func (c *conn) publishReliable(p *packet.Publish, seq uint64) {
 	}
 	done := ingest.Completion(c)
 	if c.isRecoverable(p) {
-		// The session must say where to search before the record can be in the log.
+		// After a failover, the log is searched for the record. The session must say where to start before it is there.
 		if d.route != nil && c.incoming.addSearchStart(d.partition, c.s) {
 			c.saveSession()
 		}
 		done = qos2Completion{c} // it keeps the record from arriving after that search
 	}
-	// The exception to step 4: a stream can be configured to trade durability for latency.
+	// With acks = 0, a stream trades durability for latency, and the ack does not wait for Complete.
 	ackImmediately := d.route != nil && d.route.Acks == metadata.AcksNone
 	if ackImmediately {
 		done = nil
@@ -279,7 +282,7 @@ func (c *conn) submit(ctx context.Context, d *destination, p *packet.Publish, do
 	}
 	// From the log, or unstored if the disk later turns out to be full.
 	err := c.store(ctx, d, p, r, done, seq)
-	// Unstored. detectFull comes first, since a rejection at any QoS makes the server watch the next records.
+	// Unstored. detectFull comes first, since a full disk at any QoS makes the server watch the next records.
 	if c.s.detectFull(err) && mayGoUnstored(p) {
 		c.publishUnstored(d, p, r)
 	}
@@ -295,8 +298,8 @@ func (c *conn) toRecord(d *destination, p *packet.Publish) *batch.Record {
 	}
 	opts := c.router.recordOptions(d, client, c.owner().ProvenUser())
 	opts.Principal = c.principal
-	// The mark of a replayed message hides it from subscribers, so only a mirror may set it. The mark is a property,
-	// so most messages need no ACL check.
+	// The mark of a replayed message (record.IsCopy) hides it from subscribers, so only a mirror, a client that forwards
+	// another site's records, may set it. The mark is a property, so most messages need no ACL check.
 	opts.MayBeCopy = !p.Properties.Empty() && c.mayMirror()
 	if c.isRecoverable(p) { // the search recognizes the record by these
 		opts.Client = c.client
@@ -334,7 +337,7 @@ func (c *conn) store(ctx context.Context, d *destination, p *packet.Publish, r *
 		return errDiskQuota
 	}
 	from := ingest.Sender{Principal: c.principal, Client: c.client}
-	// Copying every message is too expensive for normal operation. If a record that is not watched is rejected later,
+	// Copying every message is too expensive for normal operation. If a record that is not watched fails later,
 	// it is not delivered unstored.
 	var live *liveCopy
 	if joinsBacklog && mayGoUnstored(p) && c.s.mayBeFull() {
@@ -359,7 +362,7 @@ func (c *conn) store(ctx context.Context, d *destination, p *packet.Publish, r *
 // forbids.
 func mayGoUnstored(p *packet.Publish) bool { return p.QoS < 2 }
 
-// publishUnstored queues a message for the subscribers on all gateways, after a full disk has rejected its record.
+// publishUnstored queues a message for the subscribers on all gateways, after a full disk has refused its record.
 func (c *conn) publishUnstored(d *destination, p *packet.Publish, r *batch.Record) {
 	// It must not overtake the client's earlier records in the partition, so it waits for their results. Those may
 	// not come while the followers are full too. After commitWait, their live copies therefore go first.
