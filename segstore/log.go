@@ -164,9 +164,9 @@ func (l *Log) releasedEnd() int64 {
 }
 
 // Pin retains the records at and after from in a log that is not drained, even past their retention time and
-// when the disk is full. It replaces any previous pin. The caller must bound the size of these records,
-// because the store exceeds its size limit for them as it does for tables. A pin is not persisted, and is
-// cleared when the log is orphaned or removed.
+// when the disk is full, unless the stream's config allows drops. It replaces any previous pin. The caller
+// must bound the size of these records, because the store exceeds its size limit for them as it does for
+// tables. A pin is not persisted, and is cleared when the log is orphaned or removed.
 func (l *Log) Pin(from int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -158,10 +158,13 @@ func (ln *lane) snapshot() snapshot {
 // allowed extra pages for this. ln.writeMu must be held.
 func (ln *lane) appendState() (keys []string, mark uint64) {
 	slack := func() int { return int(segment.PageAlign(int64(ln.enc.Len()))) - ln.enc.Len() }
-	if ln.pos > 0 && ln.store.pool.needsLiveList() {
+	mark, useful := ln.store.pool.mark()
+	mustList := ln.pos > 0 && ln.store.pool.needsLiveList()
+	// A segment's snapshot always has the list. If it is partial, it lacks entries that must be durable with the list.
+	isPartial := ln.pos == 0 && (ln.snapPart.from != "" || ln.snapPart.to != "")
+	if mustList || (isPartial && useful) {
 		slack = ln.remaining
 	}
-	mark, useful := ln.store.pool.mark()
 	var live []byte
 	if useful && ln.pos > 0 { // a commit at position 0 already has a snapshot
 		live = ln.liveSegments() // before the state entries, which count the records dropped with the other segments

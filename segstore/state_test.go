@@ -286,3 +286,49 @@ func TestLogStartWaitsForCheckpoint(t *testing.T) {
 		}
 	}
 }
+
+// A partial snapshot lists the live segments, but lacks most state entries. The counts of the records that were
+// dropped with the other segments must still become durable with that list, or a power cut hides the drop.
+func TestDropIsDurableWithPartialSnapshot(t *testing.T) {
+	const partitions = 200
+	b := newBacklog(t, 64, func(c *metadata.StreamConfig) {
+		c.Partitions = partitions
+		c.RetentionTime = time.Minute
+		c.DropUndrained = true
+	})
+	lane := b.first().lane
+	roll := func() {
+		lane.writeMu.Lock()
+		defer lane.writeMu.Unlock()
+		await.NoError(t, lane.roll(forState))
+		await.NoError(t, lane.commitChanges(&change{}))
+	}
+	var entries []Entry
+	for _, l := range b.Logs() {
+		entries = append(entries, Entry{Log: l, Batch: makeBatch(t, "v")})
+		b.State().Put("padding/"+l.Partition().String(), make([]byte, b.cfg.SegmentBytes/partitions))
+	}
+	mustCommit(t, entries...)
+	for range 12 { // until later snapshots cover all keys
+		roll()
+	}
+	if len(lane.parts) < 2 {
+		t.Fatal("the snapshots are not partial")
+	}
+	b.clock.advance(time.Hour)
+	b.applyRetention()
+	roll()
+	b.cutPower(func() {})
+	var uncounted int
+	for _, l := range b.Logs() {
+		if l.StartOffset() != 1 {
+			t.Fatalf("%s starts at %d, want 1", l.Partition(), l.StartOffset())
+		}
+		if l.Dropped() != 1 {
+			uncounted++
+		}
+	}
+	if uncounted > 0 {
+		t.Errorf("%d of %d dropped records are not counted", uncounted, partitions)
+	}
+}
