@@ -7,16 +7,8 @@
 //
 // # Life of a message
 //
-// The connection's goroutine reads a PUBLISH, looks up its [record.Route], builds a record, adds an entry to
-// the client's [AckQueue], and hands the record to the [Appender], which copies it and returns. Once the
-// record is committed, the Appender calls Complete for it, and after the last record of a commit it calls
-// Flush once. The acks of a commit are therefore sent in a single write, in the order in which the client
-// published.
-//
-// A message that can never be stored in its own stream is written to a separate stream along with the reason,
-// and is then acknowledged; see reject.go. A message that cannot be stored right now is not acknowledged, and
-// its connection is closed shortly afterward so that the client resends it; see conn.deferAck. If the cause
-// is a full disk, subscribers still receive the message; see unstored.go.
+// publish.go follows a PUBLISH to the [Appender], to its acknowledgment and to the subscribers, and says what
+// happens to a message that is not stored.
 //
 // For a client with a session, QoS 2 is exactly-once in both directions, even if the client resumes on
 // another gateway; see incoming.go and outgoing.go.
