@@ -5,14 +5,13 @@
 // is temporary and skips nothing, because a record counts as lost only on proof. What a gap means is up to the
 // caller, since only the caller knows whether anyone wanted those records.
 //
-// The drain and the Kafka endpoint's Fetch don't use this package. They pass batches on without decoding them,
-// and have protocols of their own for gaps.
+// Replication, the drain's state machine and the Kafka endpoint's Fetch don't use this package. They pass batches
+// on without decoding them, and have protocols of their own for gaps.
 package logreader
 
 import (
 	"context"
 	"errors"
-	"fmt"
 	"iter"
 
 	"cistern/segstore"
@@ -60,7 +59,7 @@ func Read(log Log, offset int64, buf []byte, maxBytes int) (batches []byte, gap 
 		return buf[:0], &Gap{offset, max(offset, lost.LastOffset) + 1, err}, nil
 	}
 	if err == nil || errors.Is(err, segstore.ErrOffsetOutOfRange) {
-		err = fmt.Errorf("offset %d: %w", offset, ErrNoRecords)
+		err = ErrNoRecords
 	}
 	return buf[:0], nil, err
 }

@@ -228,7 +228,7 @@ func (t *Table) skipLost(v *values, gap *logreader.Gap) *values {
 			return t.newValues(v.log, v.truncations, lost.LastOffset+1)
 		}
 	}
-	t.c.Logger.Error("values of a table may be lost or stale: the disk lost records that no other gateway has", incident.StateLost.Attr(),
+	t.c.Logger.Error("values of a table may be lost or stale: its records are damaged, and can't be repaired", incident.StateLost.Attr(),
 		"table", t.c.Name, "first", gap.From, "last", gap.To-1, "error", gap.Cause)
 	t.mu.Lock()
 	defer t.mu.Unlock()

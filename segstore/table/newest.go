@@ -8,7 +8,7 @@ import (
 	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
-	"cistern/segstore/batch"
+	"cistern/segstore/logreader"
 )
 
 // unread caches the records that Run has not read yet because this gateway does not know whether they are
@@ -63,32 +63,32 @@ func (u *unread) get(part logPart, key string) [][]byte {
 	if part != u.part {
 		u.part = part
 		u.values = map[string][][]byte{}
-		if u.read() != nil { // Run deals with unreadable records
+		if !u.read() { // Run deals with unreadable records
 			u.part = logPart{} // the next call reads again
 		}
 	}
 	return u.values[key]
 }
 
-func (u *unread) read() error {
-	for next := u.part.from; next < u.part.to; {
-		one, err := u.part.log.ReadUnsynced(next, nil, 1)
-		if err != nil {
-			return err
+// read fills u.values, and reports whether it got all records. A gap may still be repaired.
+func (u *unread) read() (isComplete bool) {
+	isComplete = true
+	reader := logreader.Reader{Log: unsyncedLog{u.part.log}, Next: u.part.from, MaxBytes: readBytes}
+	for r, gap := range reader.Until(context.Background(), u.part.to) {
+		if gap != nil {
+			isComplete = false
+			continue
 		}
-		h, err := batch.ParseHeader(one)
-		if err != nil {
-			return err
-		}
-		for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
-			if err != nil {
-				return err
-			}
-			u.values[string(r.Key)] = append(u.values[string(r.Key)], bytes.Clone(r.Value))
-		}
-		next = h.NextOffset()
+		u.values[string(r.Key)] = append(u.values[string(r.Key)], bytes.Clone(r.Value))
 	}
-	return nil
+	return isComplete && reader.Err == nil
+}
+
+// unsyncedLog is a log whose reads go beyond the high watermark.
+type unsyncedLog struct{ *segstore.Log }
+
+func (l unsyncedLog) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
+	return l.ReadUnsynced(offset, buf, maxSize)
 }
 
 // AwaitInSync waits as long as the table has a leader that the local replica is not in sync with, or until

@@ -414,5 +414,9 @@ func TestValuesAfterGap(t *testing.T) {
 		expectValue(t, g, "before", "value of before")
 		expectValue(t, g, "lost", "")
 		expectValue(t, g, "after", "value of after")
+		behind := table.New(table.Config{Name: "test", Store: g.Store}) // never run
+		if got := string(behind.Newest("after")); got != "value of after" {
+			t.Errorf("Newest returns %q, want the value after the gap", got)
+		}
 	})
 }

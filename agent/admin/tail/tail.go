@@ -490,7 +490,7 @@ func (r *Range) setBatches(b []byte) error {
 func (t *tail) emitBatch(l *Range, h *batch.Header, b []byte) error {
 	for r, err := range batch.Records(b, batch.MaxDecodedBytes) {
 		if err != nil {
-			return err
+			break // the rest of the batch is a gap, as it is for every other reader
 		}
 		isOmitted := r.Offset < l.storedEnd && t.isTooOld(&r)
 		if r.Offset < l.Next || isOmitted || !t.matches(&r) {

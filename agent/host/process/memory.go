@@ -16,7 +16,7 @@ import (
 )
 
 // gcPercent is the heap's growth between two collections (GOGC). With 128 clients at full speed, the peak RSS is
-// 53 MiB, and 61 MiB with Go's default of 100, which saves about a tenth of the CPU time.
+// 53 MiB. Go's default of 100 would save about a tenth of the CPU time, but take 61 MiB.
 const gcPercent = 50
 
 // LimitMemory sets up the garbage collector for a small host, and frees memory after bursts. It affects the whole
