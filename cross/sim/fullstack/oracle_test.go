@@ -7,6 +7,7 @@ import (
 	"cistern/agent/api"
 	"cistern/bridge/downlink"
 	"cistern/gossip/metadata"
+	"cistern/segstore/logreader"
 	"cistern/segstore/replica/repair"
 )
 
@@ -277,7 +278,7 @@ func TestWarningsNeedTheirCause(t *testing.T) {
 		api.CommandsUndelivered: "",
 		api.UnderReplicated:     "",
 		api.DiskFailing:         "A flush takes 1 s.",
-		api.StateLost:           "partition=s/0; error=deleted by retention",
+		api.StateLost:           "partition=s/0; error=" + logreader.ErrDeleted.Error(),
 		api.ConfigInvalid:       "They disagree about the options of s.",
 	} {
 		var w api.ActiveWarning

@@ -15,6 +15,7 @@ import (
 	"cistern/agent/health/digest"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader"
 )
 
 var saysUnavailable = regexp.MustCompile(`messages? (is|are|may be) unavailable\.`)
@@ -152,7 +153,7 @@ func (g *gateway) isWarranted(w api.ActiveWarning) bool {
 	case api.ClockWrong:
 		return g.clockError != 0
 	case api.StateLost: // drained records were deleted before a reader on site got to them
-		isExpired := strings.Contains(w.Detail, "deleted by retention") || strings.Contains(w.Detail, "offset out of range")
+		isExpired := strings.Contains(w.Detail, logreader.ErrDeleted.Error())
 		expiresEarly := s.stream.RetentionTime < time.Minute || s.diskBytes <= 2<<20
 		return isExpired && expiresEarly && strings.Contains(w.Detail, "partition="+s.stream.Name)
 	case api.AnonymousListener, api.DevicesOffline: // the publishers have no passwords, and leave without a DISCONNECT
