@@ -87,11 +87,16 @@ var errTruncated = errors.New("the log was truncated during the replay")
 type visitor func(*batch.Raw, *batch.Header) bool
 
 // walk visits the records with offsets in [from, to), possibly skipping those that are older than the time
-// range. It returns a *gapError when it reaches records that are gone. After any other error, a retry may
+// range. It returns a *gapError at records that have gone since the search. After any other error, a retry may
 // succeed. The caller must hold reader.mu.
 func (v *view) walk(from, to int64, visit visitor) (err error) {
 	for from < to && err == nil {
 		from, err = v.step(from, to, visit)
+		// A gap that the search has found holds no selected record, so passing it shifts no index. For any other gap,
+		// markAfter has to count, and gives up the records between two of them.
+		if i := slices.IndexFunc(v.excluded, func(x drain.Range) bool { return x.From <= from && from < x.To }); i >= 0 {
+			from, err = v.excluded[i].To, nil
+		}
 	}
 	return err
 }

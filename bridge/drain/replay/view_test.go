@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -170,6 +171,29 @@ func TestSearchReportsUnreadableRecords(t *testing.T) {
 	log.lose(0, drain.Range{})
 	if got, _ := read(t, v, 2, 1); !bytes.Contains([]byte(got[0]), log.Value(4)) {
 		t.Errorf("record 2 is %q, want the one at offset 4", got[0])
+	}
+}
+
+// However many gaps the search has found, and wherever they are, all the records between them are replayed.
+func TestRecordsBetweenKnownGaps(t *testing.T) {
+	const count = 7
+	for damaged := range 1<<count - 1 { // a bit for each record
+		log := newLog(0)
+		log.Fill(t, count, 1)
+		var want []string
+		for offset := range int64(count) {
+			if damaged&(1<<offset) == 0 {
+				want = append(want, string(log.Value(offset)))
+			} else {
+				log.Damage(offset, batch.HeaderLen+3)
+			}
+		}
+		v, _ := searched(t, Config{}, Source{Log: log})
+		for index, value := range want {
+			if got, gone := read(t, v, int64(index), 1); gone > 0 || !strings.Contains(got[0], value) {
+				t.Fatalf("damaged records %07b: at index %d, got %q and %d gone, want %q", damaged, index, got, gone, value)
+			}
+		}
 	}
 }
 
