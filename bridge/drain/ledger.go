@@ -16,8 +16,8 @@ const (
 	maxBranches     = 4
 )
 
-// ledger is the stored part of a [status.Ledger]. It never influences what is sent. Its slices are never modified in
-// place, so copies can share them.
+// ledger is the stored part of a [status.Ledger]. It influences what is sent only through partition.areDeadLettered. Its
+// slices are never modified in place, so copies can share them.
 type ledger struct {
 	Destinations []status.Destination `msgpack:"to,omitempty"`
 	Omissions    []status.Omission    `msgpack:"omitted,omitempty"`
@@ -160,6 +160,17 @@ func (p *partition) noteOmission(reason status.OmissionReason, from, to int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.ledger.omit(reason, from, to)
+}
+
+// areDeadLettered reports whether the ledger proves that all of the offsets [from, to) were dead-lettered. An omission
+// that was merged with distant ones does not.
+func (p *partition) areDeadLettered(from, to int64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.ContainsFunc(p.ledger.Omissions, func(o status.Omission) bool {
+		isExact := o.Records == o.To-o.From
+		return o.Reason == status.OmittedDeadLettered && isExact && o.Overlap(from, to) == to-from
+	})
 }
 
 // noteMasked is like noteOmission, for the records below end that the flow's mask has skipped.

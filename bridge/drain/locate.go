@@ -125,7 +125,7 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, e
 		f.reportUnopened()
 	}
 	// The cursor now shows how far the previous drainer got, so deleted records beyond it were really missed.
-	if found.Producer == f.senders.predecessor && !found.unknown {
+	if found.Producer == f.senders.predecessor && f.isConclusive(found) {
 		f.senders.mayBeAhead = false
 	}
 	if newTarget {
@@ -160,6 +160,16 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, e
 		f.saveLazily() // there may be no more records, and previous replicas free their logs based on the stored cursor
 	}
 	return found, f.handleSequenceError(ctx, l, found)
+}
+
+// isConclusive reports whether a lookup shows how far the flow's producer got, even among records that are no longer in the
+// log. The broker may have acknowledged a record that was ever unknown as the duplicate of a batch before
+// Cursor.UpstreamOffset. Without an anchor, only the record's time would lead a scan there, and that is deleted with it.
+func (f *flow) isConclusive(found lookupResult) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	mayLieEarlier := !found.listed && !found.hasAcked() && found.Position < f.unknownEnd
+	return !found.unknown && !mayLieEarlier
 }
 
 // rewindTo moves the cursor back before records that the upstream has lost, and stops retention from deleting
@@ -370,8 +380,14 @@ func (l *lookup) scanNewTopic(ctx context.Context, r *flowState) (scanResult, er
 }
 
 // fromStart returns r reset to an unopened range that starts at its first stored record.
+//
+// It leaves out the dead letters before r.Base, which the upstream never had. They would be queued twice, and the records
+// after them would get a producer ID that no other copy of the log derives.
 func (p *partition) fromStart(r flowState) flowState {
 	r.Position = min(max(r.From, p.log.StartOffset()), r.End)
+	if r.Position < r.Base && p.areDeadLettered(r.Position, r.Base) {
+		r.Position = min(r.Base, r.End)
+	}
 	r.Fresh = true
 	r.InDoubt = false
 	r.Anchored = false

@@ -936,3 +936,81 @@ func TestLookupOutlastsProducer(t *testing.T) {
 		})
 	}
 }
+
+// A topic is recreated after a record was dead-lettered. That record is not the topic's loss, so it is not queued again,
+// and the records after it keep the producer ID that an image of the disk derives.
+func TestTopicRecreatedAfterDeadLetter(t *testing.T) {
+	for _, c := range []struct {
+		rejected  []int64
+		isDrained bool // the records' producer session has ended by then
+	}{
+		{rejected: []int64{5}},
+		{rejected: []int64{5}, isDrained: true},
+		{rejected: []int64{0, 4, 5, 9}},
+		{rejected: []int64{0, 4, 5, 9}, isDrained: true},
+	} {
+		forEachTopology(t, fmt.Sprintf("%+v", c), func(t *testing.T, s scenario) {
+			for _, offset := range c.rejected {
+				r := recordID{s.log.history, offset}
+				s.broker.poison[r], s.missing[r] = "INVALID_RECORD", true
+			}
+			drainAll := func() {
+				if err := s.drainRemaining(); err != nil {
+					t.Fatal(err)
+				}
+			}
+			s.setUplink(false)
+			s.boot()
+			s.publish(10)
+			s.stepImage()
+			s.setUplink(true)
+			for range 30 {
+				s.sleep(MaxBackoff)
+				s.deliver()
+			}
+			if c.isDrained {
+				s.boot()
+			}
+			s.onBroker(func(br *broker) { br.topics++; br.truncate(0) })
+			s.publish(1)
+			drainAll()
+			if r, _ := decodeCheckpoint(s.siteState.durable); r.Counts.DeadLettered.Records != int64(len(c.rejected)) {
+				t.Errorf("got %d dead letters, want %d", r.Counts.DeadLettered.Records, len(c.rejected))
+			}
+			s.stepRestoreImage()
+			s.finish(0, 0)
+		})
+	}
+}
+
+// A gateway resends unknown records, and the broker acknowledges them as duplicates of a batch that lies before the cursor's
+// upstream offset. Retention deletes them before the position is saved. The next scan misses them, but they are not lost.
+func TestDeletedRecordsWereUnknown(t *testing.T) {
+	forEachTopology(t, "", func(t *testing.T, s scenario) {
+		s.broker.quirks.deniesRead, s.log.keepsUndrained = true, true
+		s.boot()
+		s.publish(10)
+		s.cutAfter(s.current(), func() int { return 1 })
+		for _, s.topic = range []int{1, 0} { // the flow returns with its producer ID, since the other topic has stored nothing
+			s.endAll()
+			s.onBroker((*broker).disconnect)
+			s.startWithLimit(-1)
+			s.sleep(QuietTime + MaxBackoff)
+		}
+		s.deliver()
+		s.stepRetention()
+		if s.log.start != 10 {
+			t.Fatalf("the log starts at offset %d, want 10", s.log.start)
+		}
+		s.endAll()
+		s.siteState.lazy = nil
+		s.publish(5)
+		s.boot()
+		if err := s.drainRemaining(); err != nil {
+			t.Fatal(err)
+		}
+		if r, _ := decodeCheckpoint(s.siteState.durable); r.Counts.Gaps.Records > 0 {
+			t.Errorf("%d records count as missed, want none", r.Counts.Gaps.Records)
+		}
+	})
+}
