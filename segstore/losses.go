@@ -156,18 +156,17 @@ func (l *Log) withdrawLosses(r offsets) {
 // HasWithdrawnLoss reports whether records have been removed from Losses since Open.
 func (s *Store) HasWithdrawnLoss() bool { return s.lossWithdrawn.Load() }
 
-// recheckLosses rereads the losses that are not final, which withdraws those that are readable.
+// recheckLosses withdraws the losses that are not final if their records have been released or are readable.
 func (s *Store) recheckLosses() {
 	for _, x := range s.losses() {
 		l := s.logByRef(x.Ref)
 		if l == nil || x.Final {
 			continue
 		}
-		isDrainedHere := s.unreplicated.Load() || l.get(&l.cursor) >= 0
-		if isDrainedHere { // the drain has passed these without ConfirmLoss, so it did not need them
-			released := l.get(&l.released) // read first, since retention raises it together with the start
-			l.withdrawLosses(offsets{l.StartOffset(), released})
-		}
+		// The drain has passed the released records. If it lacked any, it has called ConfirmLoss, and its gateway
+		// reports them. Other replicas learn the offset seconds late, so their losses below it prove nothing.
+		released := l.get(&l.released) // read first, since retention raises it together with the start
+		l.withdrawLosses(offsets{l.StartOffset(), released})
 		for at := max(x.First, l.StartOffset()); at <= x.Last; {
 			read, _ := l.readTo(l.synced, at, nil, holeReadBytes)
 			if at = batch.EndOffset(read); at == 0 {

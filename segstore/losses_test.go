@@ -272,7 +272,12 @@ func TestLossIsWithdrawn(t *testing.T) {
 			g.store.unreplicated.Store(false)
 			g.Release(4)
 			g.store.recheckLosses()
-		}, want: []string{"a/0 1-2"}},
+		}, want: nil},
+		"partly released by another gateway": {meanwhile: func(g *Log) {
+			g.store.unreplicated.Store(false)
+			g.Release(2)
+			g.store.recheckLosses()
+		}, want: []string{"a/0 2-2"}},
 		"passed by the drain": {meanwhile: func(g *Log) { g.ConfirmLoss(1, 2) }, healed: []int{1, 2}, want: []string{"a/0 1-2"}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -48,6 +48,56 @@ func TestRecordsDeletedElsewhereAreNotLost(t *testing.T) {
 	}
 }
 
+// All replicas find damaged records before they hear that the drain has passed them. Afterward only the drainer
+// reports a loss, and only if it had to continue without the records.
+func TestOnlyOmittedRecordsStayLost(t *testing.T) {
+	for role, pick := range roles {
+		for outcome, omitted := range map[string]int64{"delivered": 0, "omitted": 10} {
+			t.Run(role+" has "+outcome, inBubble(func(t *testing.T) {
+				site, sent := newFilledSite(t, 3, 1, 2, 3)
+				drainer := pick(site)
+				site.change(metadata.Change{AssignDrain: &metadata.AssignDrain{Partition: testPartition, Node: drainer.node}})
+				time.Sleep(3 * MaxFetchWait) // all replicas learn the high watermark
+				for _, g := range site.gateways {
+					g.damage(sent[1])
+				}
+				ctx, cancel := context.WithCancel(t.Context())
+				defer synctest.Wait()
+				defer cancel()
+				for _, g := range site.gateways {
+					go g.store.Run(ctx)
+					g.awaitRepair(10, 19)
+				}
+				wantLost := func(g *fakeGateway, want int64) {
+					t.Helper()
+					lost := int64(0)
+					for _, l := range g.store.Losses() {
+						lost += l.Records
+					}
+					if lost != want {
+						t.Errorf("gateway %d reports %d lost records, want %d", g.node, lost, want)
+					}
+				}
+				time.Sleep(time.Minute)
+				for _, g := range site.gateways {
+					wantLost(g, 10) // they are still in the backlog
+				}
+
+				log := drainer.store.Log(testPartition)
+				if omitted > 0 {
+					log.ConfirmLoss(10, 19)
+				}
+				drainer.m.SetCursor(log, 30)
+				time.Sleep(time.Minute)
+				wantLost(drainer, omitted)
+				for _, g := range site.others(drainer) {
+					wantLost(g, 0)
+				}
+			}))
+		}
+	}
+}
+
 // A gateway that is catching up with the site's metadata may not know all replicas yet, so it rules out none.
 func TestNoLossWithOutdatedMetadata(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
