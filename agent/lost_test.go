@@ -139,6 +139,51 @@ func TestDamagedJournal(t *testing.T) {
 	}
 }
 
+// The disk of a stopped standalone gateway loses the last two of four records. Only those that were not drained
+// count as lost, and the intact records stay in the log for subscribers.
+func TestLostEndThatWasDrained(t *testing.T) {
+	p := metadata.PartitionID{Stream: metadata.DefaultStream}
+	for drained, wantLost := range map[int]int64{1: 2, 3: 1, 4: 0} {
+		t.Run(fmt.Sprint(drained, " drained"), func(t *testing.T) {
+			a := newAgent(t, fmt.Sprintf("[uplink.kafka]\nbrokers = ['%s']\n", newUpstream(t, 1).ListenAddrs()[0]))
+			stop := run(t, a)
+			a.awaitMQTT(t)
+			for i := range drained {
+				a.append(t, p, batch.Record{Value: fmt.Append(nil, "value ", i)})
+			}
+			await.True(t, func() bool { return a.store.Log(p).Released() == int64(drained) }, "the records to be drained")
+			stop()
+
+			offline := newAgent(t, "").config
+			offline.Gateway = a.config.Gateway
+			a = New(offline, "test", testLog(t))
+			stop = run(t, a)
+			a.awaitMQTT(t)
+			for i := drained; i < 4; i++ {
+				a.append(t, p, batch.Record{Value: fmt.Append(nil, "value ", i)})
+			}
+			stop()
+			damage(t, offline.Gateway.Data, "value 2")
+			damage(t, offline.Gateway.Data, "value 3")
+
+			for start := range 2 {
+				a = New(offline, "test", testLog(t))
+				stop = run(t, a)
+				a.awaitMQTT(t)
+				await.True(t, func() bool { return len(a.store.Unclean()) == 0 }, "the search for lost records")
+				d := a.Status()
+				if lost := d.Streams[0].Lost; lost != wantLost || hasWarning(d, api.RecordsLost) != (wantLost > 0) {
+					t.Errorf("start %d: %d records are lost, want %d; warnings: %+v", start, lost, wantLost, d.Health)
+				}
+				if _, err := a.store.Log(p).Read(0, nil, 1); err != nil {
+					t.Errorf("start %d: reading the first record: %v", start, err)
+				}
+				stop()
+			}
+		})
+	}
+}
+
 // usedSegments returns the segment files of a closed journal that have records, oldest first.
 func usedSegments(t *testing.T, data string) (files []string) {
 	n, err := segstore.Inspect(data)

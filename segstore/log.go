@@ -216,9 +216,9 @@ func (l *Log) Truncations() uint64 {
 // Release allows retention to free the records below offset. It is called when the upstream has acknowledged
 // them or a table no longer needs them.
 func (l *Log) Release(offset int64) {
+	l.MarkDrained(offset)
 	l.mu.Lock()
 	moved := offset > l.released
-	l.tailFirst = max(l.tailFirst, min(offset, l.tailNext))
 	if offset > l.end {
 		l.knownEnd = max(l.knownEnd, offset)
 	}

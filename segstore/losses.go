@@ -414,6 +414,14 @@ func (s *Store) findLosses() error {
 	return s.ForgetUnclean()
 }
 
+// MarkDrained keeps the records below offset out of Losses if Open found them missing at the end of the log. Unlike
+// Release, it does not make [Store.SetWithoutReplicas] reset the log.
+func (l *Log) MarkDrained(offset int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.tailFirst = max(l.tailFirst, min(offset, l.tailNext))
+}
+
 func (l *Log) hasLostEnd() bool { return l.get(&l.tailNext)+l.get(&l.tailUnknown) > 0 }
 
 func (s *Store) findLossesOf(l *Log) error {

@@ -249,6 +249,14 @@ func (u *Upstream) startSessions(logs []*segstore.Log) error {
 		if stream := log.Partition().Stream; metadata.IsTable(stream) || metadata.IsGatewayLocal(stream) {
 			continue
 		}
+		// The new session moves the cursor back to the end of the log, which erases the proof that records lost
+		// beyond it were drained. Releasing them first would reset the log, and subscribers may need its other records.
+		stored, err := storedDrainer(log, u.Cursors, drain.ProducerSession{Epoch: drain.EpochStored})
+		if err != nil {
+			return err
+		}
+		drained, _ := stored.Cursor(log.Partition())
+		log.MarkDrained(drained)
 		session := drain.ProducerSession{Epoch: log.Epoch(), Standalone: true, StoreID: fmt.Sprintf("%x", u.store.ID())}
 		if _, err := storedDrainer(log, u.Cursors, session); err != nil {
 			return err
