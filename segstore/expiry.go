@@ -287,7 +287,7 @@ func (l *Log) Age(offset int64) (age time.Duration, ok bool) {
 // Entry.Lag. The result ends before the first batch whose lag is 0.
 func (l *Log) Lags(batches []byte) (lags []segment.Lag) {
 	r := l.newArrivalReader()
-	for h := range batchesOf(batches) {
+	for h := range batch.All(batches) {
 		arrival := r.at(h.BaseOffset, r.clock.now)
 		_, proven := r.clock.since(arrival.Age())
 		lag := segment.LagOf(proven + arrival.Lag().Duration())

@@ -10,6 +10,7 @@ import (
 
 	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
 	"cistern/segstore/packed"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
@@ -148,7 +149,7 @@ func (l *Log) restoreEnd() {
 func (l *Log) observeEpochs(p *pack) {
 	_ = l.store.packReader.withPack(p, false, func(f vfs.File) error { // readers of these records will get the error
 		_, err := checkPack(&p.Header, f, &l.store.packReader.codec, func(_ packed.Block, raw []byte) error {
-			for h := range batchesOf(raw) {
+			for h := range batch.All(raw) {
 				if l.end <= h.BaseOffset && h.BaseOffset < p.next {
 					l.epochs.assign(h.LeaderEpoch, h.BaseOffset)
 				}

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sort"
 
+	"cistern/segstore/batch"
 	"cistern/segstore/packed"
 	"cistern/segstore/vfs"
 )
@@ -72,7 +73,7 @@ func (l *Log) readPack(p packView, offset int64, b bounds, buf []byte, maxSize i
 			if err != nil {
 				return l.packError(p, block, err)
 			}
-			for h, one := range batchesOf(raw) {
+			for h, one := range batch.All(raw) {
 				switch {
 				case h.NextOffset() <= at:
 					continue

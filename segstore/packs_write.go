@@ -9,6 +9,7 @@ import (
 
 	"cistern/gossip/base/sched"
 	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
 	"cistern/segstore/packed"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
@@ -201,7 +202,7 @@ func (w *packWriter) fill(p *pack, out *packFile, span offsets, read source) (er
 		if raw, age, err = read(at); err != nil {
 			return err
 		}
-		for h, one := range batchesOf(raw) {
+		for h, one := range batch.All(raw) {
 			if err = file.Add(one, age, arrivals.at(h.BaseOffset, age)); err != nil {
 				break
 			}

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"iter"
 	"math"
 	"slices"
 	"sort"
@@ -125,23 +124,10 @@ func (e *CorruptError) exclude(r offsets, offset int64) {
 	}
 }
 
-// batchesOf iterates over a sequence of whole batches, as returned by Read.
-func batchesOf(raw []byte) iter.Seq2[batch.Header, []byte] {
-	return func(yield func(batch.Header, []byte) bool) {
-		for {
-			h, one, rest, err := batch.Cut(raw)
-			if err != nil || !yield(h, one) {
-				return
-			}
-			raw = rest
-		}
-	}
-}
-
 // sizeBelow returns the size of the longest prefix of batches whose records are all below limit. The size
 // exceeds maxSize only if the prefix is a single batch.
 func sizeBelow(batches []byte, limit int64, maxSize int) (size int) {
-	for h, one := range batchesOf(batches) {
+	for h, one := range batch.All(batches) {
 		if h.NextOffset() > limit || (size > 0 && size+len(one) > maxSize) {
 			break
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
 	"cistern/segstore/segment"
 )
 
@@ -423,7 +424,7 @@ func (l *Log) sampleRatio(r offsets, size int, paced bool) float64 {
 		if len(raw) == before {
 			break
 		}
-		for h := range batchesOf(raw[before:]) {
+		for h := range batch.All(raw[before:]) {
 			batches++
 			at = h.NextOffset()
 		}
@@ -447,7 +448,7 @@ func (r *repacker) isReadable(ctx context.Context, parts []segmentPart, isUrgent
 			if err != nil {
 				return false
 			}
-			for h := range batchesOf(raw) {
+			for h := range batch.All(raw) {
 				at = h.NextOffset()
 			}
 		}

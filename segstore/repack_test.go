@@ -934,7 +934,7 @@ func TestReadersDuringRepacking(t *testing.T) {
 				end := g.HighWatermark()
 				at := max(0, end-1-rng.Int64N([]int64{50, 300, 3000}[seed]))
 				raw, err := g.ReadPaced(at, nil, 2000)
-				for h, one := range batchesOf(raw) {
+				for h, one := range batch.All(raw) {
 					if h.BaseOffset != at || !bytes.Contains(one, []byte(reading(int(at)))) {
 						err = fmt.Errorf("got the wrong batch or wrong bytes, at offset %d", h.BaseOffset)
 					}

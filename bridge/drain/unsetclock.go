@@ -27,15 +27,10 @@ type clockWait struct {
 // correctTimes corrects the timestamps in the chunk, except for those that were already sent uncorrected. Corrected
 // batches are merged differently, and a resent batch must end where it did before.
 func (a *attempt) correctTimes() {
-	for run := a.chunk.rest; len(run) > 0; {
-		h, stored, rest, err := batch.Cut(run)
-		if err != nil {
-			return // nextStored reports the error
-		}
+	for h, stored := range batch.All(a.chunk.rest) { // nextStored reports a bad header
 		if sent, _ := a.unacked.containing(max(h.BaseOffset, a.next)); !sent.uncorrected {
 			a.d.cfg.Shaper.Correct(stored)
 		}
-		run = rest
 	}
 }
 

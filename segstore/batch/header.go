@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
+	"iter"
 	"math"
 
 	"cistern/gossip/metadata"
@@ -210,6 +211,20 @@ func Cut(b []byte) (h Header, encoded, rest []byte, err error) {
 func Next(b []byte) (encoded, rest []byte, err error) {
 	_, encoded, rest, err = Cut(b)
 	return encoded, rest, err
+}
+
+// All iterates over the batches in b, with their headers. It ends silently where [Cut] would return an error,
+// such as at the incomplete batch that may end a Fetch response.
+func All(b []byte) iter.Seq2[Header, []byte] {
+	return func(yield func(Header, []byte) bool) {
+		for rest := b; ; {
+			h, encoded, after, err := Cut(rest)
+			if err != nil || !yield(h, encoded) {
+				return
+			}
+			rest = after
+		}
+	}
 }
 
 // EndOffset returns the offset that follows the last batch in b. It returns 0 if b is empty or does not

@@ -290,14 +290,9 @@ func (s *Sender) readPartition(ctx context.Context, t *receiptTopic, leader, par
 
 // readBatches collects the receipts of the watched command. It returns the offset after the last complete
 // batch, or 0.
-func (s *Sender) readBatches(rest []byte) (next int64) {
-	for {
-		h, encoded, after, err := batch.Cut(rest)
-		if err != nil {
-			return next
-		}
+func (s *Sender) readBatches(batches []byte) (next int64) {
+	for h, encoded := range batch.All(batches) {
 		next = h.NextOffset()
-		rest = after
 		for record, err := range batch.Records(encoded, batch.MaxDecodedBytes) {
 			if err != nil || string(record.Key) != downlink.ReceiptKey(s.site, s.id) {
 				continue
@@ -307,6 +302,7 @@ func (s *Sender) readBatches(rest []byte) (next int64) {
 			}
 		}
 	}
+	return next
 }
 
 // explain converts err to a *fault.Hinted, or returns nil if err is nil. operation is the permission that was

@@ -18,14 +18,10 @@ import (
 func records(f *kafka.FetchResult, from int64) iter.Seq2[*downlink.Command, bool] {
 	return func(yield func(c *downlink.Command, isCommand bool) bool) {
 		aborted := slices.Clone(f.Aborted)
-		for rest := f.Batches; ; {
-			h, encoded, after, err := batch.Cut(rest)
-			if err != nil { // the last batch may be incomplete
-				return
-			}
-			rest = after
+		for h, encoded := range batch.All(f.Batches) {
 			aborted := checkAborted(&aborted, &h)
-			if _, err = batch.Verify(encoded); err == nil && !h.Control() && !aborted {
+			_, err := batch.Verify(encoded)
+			if err == nil && !h.Control() && !aborted {
 				for r, decodeErr := range batch.Records(encoded, batch.MaxDecodedBytes) {
 					if err = decodeErr; err != nil || r.Offset < from {
 						continue

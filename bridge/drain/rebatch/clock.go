@@ -20,15 +20,10 @@ func (s *Shaper) Correct(run []byte) {
 	if s == nil {
 		return
 	}
-	for used := 0; ; {
-		h, err := batch.ParseHeader(run[used:])
-		if err != nil || h.Size() > len(run)-used {
-			return
-		}
+	for h, b := range batch.All(run) {
 		if h.ClockUnset() {
-			s.correct(run[used:used+h.Size()], &h)
+			s.correct(b, &h)
 		}
-		used += h.Size()
 	}
 }
 

@@ -327,18 +327,13 @@ func (r *partitionResult) fail(err *kerr.Error) {
 // It returns the offset that follows the batches.
 func (s *Server) fixHeaders(batches []byte, next int64) int64 {
 	s.cfg.Shaper.Correct(batches)
-	for len(batches) > 0 {
-		h, one, rest, err := batch.Cut(batches)
-		if err != nil {
-			break // the client will notice
-		}
+	for h, one := range batch.All(batches) { // the client will notice a bad header
 		if h.NoneRetained() {
 			plain := batch.Rewrite{BaseOffset: h.BaseOffset, LeaderEpoch: h.LeaderEpoch, Producer: h.Producer, KeepClockUnset: true}
 			header, _ := plain.AppendHeader(nil, one)
 			copy(one, header)
 		}
 		next = h.NextOffset()
-		batches = rest
 	}
 	return next
 }

@@ -292,18 +292,14 @@ func (l *Log) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 // takePrefetched appends prefetched batches to buf if they include the record at offset. l.mu must be held.
 func (l *Log) takePrefetched(offset int64, buf []byte, maxSize int) (out []byte, ok bool) {
 	rest := l.prefetched
-	for len(rest) > 0 {
-		h, err := batch.ParseHeader(rest)
-		if err != nil || h.Size() > len(rest) {
-			break
-		}
+	for h, one := range batch.All(l.prefetched) {
 		startsTooLate := !ok && h.BaseOffset > offset
 		full := ok && h.Size() > maxSize
 		if startsTooLate || full {
 			break
 		}
 		if h.NextOffset() > offset {
-			buf = append(buf, rest[:h.Size()]...)
+			buf = append(buf, one...)
 			ok = true
 			maxSize -= h.Size()
 		}
