@@ -3,6 +3,7 @@ package segstore
 import (
 	"encoding/binary"
 	"errors"
+	"slices"
 	"sort"
 )
 
@@ -51,6 +52,21 @@ func (c *epochCache) observe(epoch int32, start int64) {
 		*c = (*c)[:len(*c)-1]
 	}
 	c.assign(epoch, start)
+}
+
+// restore adds the epochs of those batches that lie below end, and keeps the later epochs. An epoch that the
+// cache has with a later start moves back to its first batch.
+func (c *epochCache) restore(batches []byte, end int64) {
+	for h := range batchesOf(batches) {
+		if h.BaseOffset >= end || c.at(h.BaseOffset) >= h.LeaderEpoch {
+			continue
+		}
+		old := slices.Clone(*c)
+		c.observe(h.LeaderEpoch, h.BaseOffset)
+		for _, e := range old {
+			c.assign(e.Epoch, e.Start)
+		}
+	}
 }
 
 // truncate removes the epochs that begin at offset or above.

@@ -104,6 +104,12 @@ func (s *Store) loadPacks() {
 	}
 	for _, l := range s.refs {
 		l.restoreEnd()
+		for _, p := range slices.Backward(l.packs.live) {
+			// The replay has missed the epochs that begin in a patch; see patch.restoreEpochs.
+			if p.IsPatch && l.epochs.at(p.next) >= 0 {
+				l.observeEpochs(p)
+			}
+		}
 	}
 }
 
@@ -144,15 +150,11 @@ func (l *Log) restoreEnd() {
 	l.lane.setUnclean()
 }
 
-// observeEpochs adds the leader epochs of the pack's records that lie beyond the log's end offset.
+// observeEpochs adds the leader epochs of the pack's records.
 func (l *Log) observeEpochs(p *pack) {
 	_ = l.store.packReader.withPack(p, false, func(f vfs.File) error { // readers of these records will get the error
 		_, err := checkPack(&p.Header, f, &l.store.packReader.codec, func(_ packed.Block, raw []byte) error {
-			for h := range batchesOf(raw) {
-				if l.end <= h.BaseOffset && h.BaseOffset < p.next {
-					l.epochs.assign(h.LeaderEpoch, h.BaseOffset)
-				}
-			}
+			l.epochs.restore(raw, p.next)
 			return nil
 		})
 		return err

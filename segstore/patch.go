@@ -23,6 +23,7 @@ type patch struct {
 
 // Patch stores batches fetched from another replica to replace those that the disk has lost or cannot read.
 // raw must contain whole, consecutive batches. Batches that are readable locally or have expired are skipped.
+// raw should include the batch after the lost ones, which may be the only proof of their leader epoch.
 // Patch returns the number of records restored to disk.
 //
 // It returns [ErrBatchMismatch] if the log never had a batch with that offset and leader epoch, and
@@ -41,6 +42,7 @@ func (l *Log) Patch(raw []byte) (stored int64, err error) {
 		return 0, err
 	}
 	for _, p := range lost {
+		p.restoreEpochs()
 		err := s.repacker.writePatch(p)
 		if errors.Is(err, errLogChanged) {
 			return 0, l.mismatchError("%v", err)
@@ -53,6 +55,17 @@ func (l *Log) Patch(raw []byte) (stored int64, err error) {
 		s.readFailures.forget(l, p.offsets)
 	}
 	return stored, nil
+}
+
+// restoreEpochs corrects the log's leader epochs if any of them began in the patch. Truncation and the drain's
+// producer sessions rely on all replicas having the same start for an epoch.
+func (p *patch) restoreEpochs() {
+	p.log.mu.Lock()
+	defer p.log.mu.Unlock()
+	knowsLater := p.log.epochs.at(p.next) >= 0 // otherwise the patch's last epoch would seem to cover later records
+	if knowsLater && p.log.truncations == p.generation {
+		p.log.epochs.restore(p.batches, p.next)
+	}
 }
 
 // from returns the batches starting with the one that contains offset.
@@ -195,7 +208,7 @@ func (l *Log) findLost(raw []byte) (lost []*patch, err error) {
 		}
 		next = h.NextOffset()
 		at += len(one)
-		missing, err := l.isLost(h, one)
+		missing, err := l.isLost(h, one, raw[at:])
 		if err != nil {
 			return nil, err
 		}
@@ -211,7 +224,7 @@ func (l *Log) mismatchError(format string, args ...any) error {
 }
 
 // isLost reports whether a batch is one that this log once held and can no longer read.
-func (l *Log) isLost(h batch.Header, one []byte) (bool, error) {
+func (l *Log) isLost(h batch.Header, one, following []byte) (bool, error) {
 	b := l.synced()
 	switch {
 	case h.NextOffset() <= b.start:
@@ -219,7 +232,7 @@ func (l *Log) isLost(h batch.Header, one []byte) (bool, error) {
 	case h.BaseOffset < b.start || h.NextOffset() > b.limit:
 		return false, l.mismatchError("it has offsets %d to %d, but the log has %d to %d", h.BaseOffset, h.LastOffset(), b.start, b.limit-1)
 	}
-	if !l.hasEpochOf(h) {
+	if !l.hasEpochOf(h, following) {
 		return false, l.mismatchError("it has offsets %d to %d in leader epoch %d, but the log has them in another epoch", h.BaseOffset, h.LastOffset(), h.LeaderEpoch)
 	}
 	buf, err := l.readTo(l.synced, h.BaseOffset, nil, len(one))
@@ -237,53 +250,44 @@ func (l *Log) isLost(h batch.Header, one []byte) (bool, error) {
 	return true, nil
 }
 
-// hasEpochOf reports whether the log's leader epoch at the batch's offsets matches the batch's. If the disk
-// has lost the log's epochs, the nearest batches on both sides must be in that epoch, which implies that all
-// batches between them are too.
-func (l *Log) hasEpochOf(h batch.Header) bool {
+// hasEpochOf reports whether the log had the batch's offsets in the batch's leader epoch. following holds the
+// batches that come after it on the other replica.
+//
+// Open rebuilds the newest epochs from the batches that it can read. If the lost ones began an epoch, the cache
+// therefore has an older epoch for them, or none. The next readable batch decides that case, because two logs
+// that have the same offset in the same epoch are identical up to there (KIP-101). Either the leader of that
+// batch also wrote this one, or the other replica has that batch too.
+func (l *Log) hasEpochOf(h batch.Header, following []byte) bool {
 	l.mu.Lock()
-	known := l.epochs.at(max(h.BaseOffset, l.start)) >= 0
+	first, last := l.epochs.at(h.BaseOffset), l.epochs.at(h.LastOffset())
 	l.mu.Unlock()
-	if known {
-		return l.mayBeInEpoch(h.BaseOffset, h.NextOffset(), h.LeaderEpoch)
+	if last >= h.LeaderEpoch {
+		return first == h.LeaderEpoch && last == h.LeaderEpoch
 	}
-	return l.epochNear(h.BaseOffset-1, func(r offsets) int64 { return r.first - 1 }) == h.LeaderEpoch &&
-		l.epochNear(h.NextOffset(), func(r offsets) int64 { return r.next }) == h.LeaderEpoch
+	own, ok := l.nextReadable(h.BaseOffset)
+	for other := range batchesOf(following) {
+		if ok && other == own {
+			return h.LeaderEpoch <= own.LeaderEpoch
+		}
+	}
+	return ok && h.LeaderEpoch == own.LeaderEpoch
 }
 
-// maxNeighbors limits how many lost batches epochNear skips.
+// maxNeighbors limits how many lost batches nextReadable skips.
 const maxNeighbors = 64
 
-// epochNear returns the leader epoch of the batch at offset. If that batch is lost, it calls next for another
-// offset to try. It returns -1 if no batch can be read.
-func (l *Log) epochNear(offset int64, next func(offsets) int64) int32 {
+// nextReadable returns the header of the first readable batch at or after offset. ok is false if there is none.
+func (l *Log) nextReadable(offset int64) (h batch.Header, ok bool) {
 	for range maxNeighbors {
 		b, err := l.readTo(l.synced, offset, nil, 1)
-		if failed, ok := failedRange(err); ok {
-			offset = next(failed)
-			continue
+		failed, isLost := failedRange(err)
+		if !isLost {
+			h, parsed := batch.ParseHeader(b)
+			return h, err == nil && parsed == nil
 		}
-		if h, parsed := batch.ParseHeader(b); err == nil && parsed == nil {
-			return h.LeaderEpoch
-		}
-		break
+		offset = failed.next
 	}
-	return -1
-}
-
-// mayBeInEpoch reports whether the records first to next-1 could belong to the given leader epoch. If the log has
-// lost its epochs for that range, any epoch up to the oldest known one is possible.
-func (l *Log) mayBeInEpoch(first, next int64, epoch int32) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.epochMayBe(max(first, l.start), epoch) && l.epochMayBe(next-1, epoch)
-}
-
-func (l *Log) epochMayBe(offset int64, epoch int32) bool {
-	if known := l.epochs.at(offset); known >= 0 {
-		return known == epoch
-	}
-	return len(l.epochs) == 0 || epoch <= l.epochs[0].Epoch
+	return h, false
 }
 
 // addLost appends the last batch in raw to the last patch, or starts a new patch if there is a gap.

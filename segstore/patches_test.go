@@ -559,3 +559,67 @@ func TestPatchWithoutEpochs(t *testing.T) {
 	}
 	pair.wantSame()
 }
+
+// Open rebuilds the epochs of the active segment from its batches, so it misses those that began in lost ones.
+// Every range of lost batches must be repaired anyway, and the epochs must then be right, even after a restart.
+func TestPatchRestoresEpochs(t *testing.T) {
+	epochs := []int32{0, 0, 2, 3, 3, 5, 5, 5}
+	for first := range int64(len(epochs) - 1) {
+		for next := first + 1; next < int64(len(epochs)); next++ {
+			t.Run(fmt.Sprintf("%d to %d", first, next-1), func(t *testing.T) {
+				pair := newPairWithGap(t, epochs, first, next)
+				g, peer := pair.store.Log(pid(0)), pair.peer.Log(pid(0))
+				if epochs[first] == epochs[next] { // the batch after the gap is not needed, so the gap may be large
+					for at := first; at < next; at++ {
+						mustPatch(t, g, fetch(t, peer, at, 1))
+					}
+				} else {
+					mustPatch(t, g, fetchTo(t, peer, first, next+1))
+				}
+				for _, when := range []string{"the patch", "a restart"} {
+					pair.wantSame()
+					if diff := cmp.Diff(peer.epochs, pair.store.Log(pid(0)).epochs); diff != "" {
+						t.Errorf("epochs after %s (-want +got):\n%s", when, diff)
+					}
+					pair.restart(func() {})
+				}
+			})
+		}
+	}
+}
+
+// newPairWithGap appends one record for each of the epochs, and restarts the store without those from first to next-1.
+func newPairWithGap(t *testing.T, epochs []int32, first, next int64) *replicaPair {
+	pair := newReplicaPair(t)
+	for _, pair.epoch = range epochs {
+		pair.append(0, 1, 50)
+	}
+	for at := first; at < next; at++ {
+		pair.damageBatch(0, at)
+	}
+	pair.restart(func() {})
+	pair.wantCorrupt(0, first)
+	return pair
+}
+
+// The log lost offset 2, which was all of epoch 3. A replica that has diverged there must not fill the gap.
+func TestPatchAtEpochStartFromDivergedReplica(t *testing.T) {
+	pair := newPairWithGap(t, []int32{1, 1, 3, 5, 5}, 2, 3)
+	g := pair.store.Log(pid(0))
+	before := slices.Clone(g.epochs)
+	for _, epochs := range [][]int32{{0}, {2}, {4}, {6}, {1, 1}, {1, 2}, {2, 2}, {2, 4}, {4, 6}} {
+		var raw []byte
+		for i, epoch := range epochs {
+			b := makeBatch(t, "diverged")
+			batch.Stamp(b, int64(2+i), epoch)
+			raw = append(raw, b...)
+		}
+		if _, err := g.Patch(raw); !errors.Is(err, ErrBatchMismatch) {
+			t.Errorf("batches in epochs %v: got %v, want ErrBatchMismatch", epochs, err)
+		}
+	}
+	pair.wantCorrupt(0, 2)
+	if diff := cmp.Diff(before, g.epochs); diff != "" {
+		t.Errorf("rejected patches changed the epochs (-before +after):\n%s", diff)
+	}
+}

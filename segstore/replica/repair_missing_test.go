@@ -125,3 +125,35 @@ func TestMarkMissingOnlyInDamagedLogs(t *testing.T) {
 		}
 	})
 }
+
+// A follower's disk loses the batches with which leader epochs began, so it starts without knowing their epochs.
+func TestRepairAllAtEpochStart(t *testing.T) {
+	for name, lost := range map[string][2]int{
+		"the start of the log":       {0, 1},
+		"the first epoch":            {0, 2},
+		"a whole epoch":              {2, 4},
+		"the start of a later epoch": {4, 5},
+		"parts of three epochs":      {1, 5},
+	} {
+		t.Run(name, inBubble(func(t *testing.T) {
+			site := newFakeSite(t, 3, 1, 2)
+			producer := &fakeProducer{id: 1<<40 + 7}
+			var sent [][]byte
+			for range 3 { // two batches per epoch
+				g := site.leader(testPartition)
+				g.fail()
+				g.start()
+				site.awaitInSync(g)
+				sent = append(sent, site.fill(producer, 2)...)
+			}
+			site.awaitEqualLogs(testPartition, 60)
+			g := site.follower()
+			g.fail()
+			g.damage(sent[lost[0]:lost[1]]...)
+			g.start()
+			g.awaitRepaired(int64(10 * (lost[1] - lost[0])))
+			site.awaitInSync(g)
+			site.awaitEqualLogs(testPartition, 60)
+		}))
+	}
+}

@@ -77,7 +77,8 @@ func (r *Repairer) fetchChunk(ctx context.Context, id metadata.PartitionID, at, 
 // patch stores records received from another replica. It returns an error if they are not the records that
 // were lost, which can happen if that replica has diverged and has yet to be truncated.
 func (r *Repairer) patch(log *segstore.Log, received []byte, at, last int64) (chunkResult, error) {
-	raw, next := batchesInRange(received, at, last)
+	// The batch after the lost ones shows whether the two logs are the same up to there.
+	raw, next := batchesInRange(received, at, min(last+1, log.EndOffset()-1))
 	if len(raw) == 0 {
 		return chunkResult{}, fmt.Errorf("it sent different records for offset %d: %w", at, segstore.ErrBatchMismatch)
 	}
