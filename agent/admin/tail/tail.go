@@ -4,8 +4,10 @@
 package tail
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -190,12 +192,10 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 		t.meter = s.Throttle.NewMeter()
 	}
 	began := moment{time.Now(), s.Image()}
-	var err error
-	if t.logs, err = s.Stored(ctx, q.Stream); err != nil && !q.Follow {
-		return err
-	}
+	var unavailable error
+	t.logs, unavailable = s.Stored(ctx, q.Stream)
 	mustExist := q.Stream != "" && !metadata.IsReserved(q.Stream) // internal streams are created on first use
-	hasNoPartitions := err == nil && len(t.logs) == 0
+	hasNoPartitions := unavailable == nil && len(t.logs) == 0
 	if mustExist && hasNoPartitions {
 		return fault.NotFound.Errorf("there is no stream %q; `cistern status --wide` lists the streams", q.Stream)
 	}
@@ -203,7 +203,8 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 		return err
 	}
 	if !q.Follow {
-		return t.pass(ctx)
+		err := t.pass(ctx)
+		return cmp.Or(unavailable, err) // the output may lack records, even if it has reached its limit
 	}
 	ctx, cancel := context.WithCancel(ctx) // ends the watches
 	defer cancel()
@@ -315,7 +316,8 @@ func (t *tail) seek(ctx context.Context, q *api.TailQuery) error {
 
 // Stored returns the ranges of all stored records of a stream, or of all streams except internal ones if
 // stream is "". They are sorted by partition, and include every record that was acknowledged before the call.
-// If no gateway can read some partitions, it returns the other ranges along with an error that names them.
+// If some partitions are unavailable, it also returns an error that names them. Their ranges are missing or
+// may end too early.
 func (s *Source) Stored(ctx context.Context, stream string) (all []*Range, err error) {
 	logs, err := s.tailedLogs(stream)
 	var refreshes []<-chan struct{}
@@ -331,6 +333,7 @@ func (s *Source) Stored(ctx context.Context, stream string) (all []*Range, err e
 	}
 	for id, log := range logs {
 		l := &Range{Log: log, Partition: id, End: log.HighWatermark(), Next: log.StartOffset()}
+		err = errors.Join(err, s.checkEnd(l))
 		c, _ := s.Store.Stream(id.Stream)
 		drainedOrphan := metadata.IsOrphan(id.Stream) && c.Drains()
 		if own, ok := log.(*segstore.Log); ok && drainedOrphan { // earlier records are upstream, and may also be in the site's log
@@ -342,7 +345,23 @@ func (s *Source) Stored(ctx context.Context, stream string) (all []*Range, err e
 	return all, err
 }
 
-// tailedLogs returns the logs for Stored, with the same error. It opens the site's logs concurrently, because
+// checkEnd returns an error if acknowledged records may lie beyond the end of a range that was just refreshed. A
+// site's log falls back to a stale high watermark, which suits subscribers, and only a leader advances it.
+func (s *Source) checkEnd(r *Range) error {
+	log, ok := r.Log.(interface{ AckedBelow() (int64, bool) })
+	if !ok {
+		return nil
+	}
+	acked, isKnown := log.AckedBelow()
+	state := s.Image().Partition(r.Partition)
+	hasLeader := state != nil && state.Leader != metadata.NoNode
+	if isKnown && (hasLeader || acked <= r.End) {
+		return nil
+	}
+	return fmt.Errorf("partition %s is unavailable, so records may be missing; see `cistern status`", r.Partition)
+}
+
+// tailedLogs returns the logs for Stored, and an error for those that can't be opened. It opens the site's logs concurrently, because
 // another gateway's first response can be slow.
 func (s *Source) tailedLogs(stream string) (map[metadata.PartitionID]fanout.Log, error) {
 	logs := map[metadata.PartitionID]fanout.Log{}

@@ -10,6 +10,8 @@ import (
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader/logtest"
+	"cistern/segstore/replica"
 )
 
 // timedLog is a log with one single-record batch per timestamp. A read returns at most two batches, or one
@@ -60,5 +62,58 @@ func TestOrderByTime(t *testing.T) {
 		if want := []int64{1, 2, 3, 4, 6, 5, 7, 8, 9}; !slices.Equal(got, want) {
 			t.Errorf("values of %d bytes: got the times %v, want %v", size, got, want)
 		}
+	}
+}
+
+// staleLog is a site's log whose high watermark could not be refreshed.
+type staleLog struct {
+	siteLog
+	acked   int64
+	isKnown bool
+}
+
+func (l *staleLog) AckedBelow() (int64, bool) { return l.acked, l.isKnown }
+
+// A tail that does not follow prints what it can, and fails if acknowledged records may be missing from that.
+func TestTailOfUnavailablePartition(t *testing.T) {
+	for name, test := range map[string]struct {
+		leader  metadata.NodeID
+		log     *staleLog // with one record; nil if it can't be opened
+		wantErr bool
+	}{
+		"no replica responds":               {leader: 1, wantErr: true},
+		"no in-sync replica responds":       {leader: 1, log: &staleLog{acked: 1}, wantErr: true},
+		"no leader and no in-sync replica":  {leader: metadata.NoNode, log: &staleLog{acked: 1}, wantErr: true},
+		"no leader to commit the end":       {leader: metadata.NoNode, log: &staleLog{acked: 2, isKnown: true}, wantErr: true},
+		"no leader, but all is committed":   {leader: metadata.NoNode, log: &staleLog{acked: 1, isKnown: true}},
+		"the leader is committing a record": {leader: 1, log: &staleLog{acked: 2, isKnown: true}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			image := imageWith(2)
+			image.Streams["mqtt"].Partitions[1].Leader = test.leader
+			healthy, want := &siteLog{}, 1
+			healthy.Append(logtest.Record(1, "a", ""))
+			if test.log != nil {
+				test.log.Append(logtest.Record(1, "a", ""))
+				want++
+			}
+			s := &Source{Store: newStore(t), Image: func() *metadata.Image { return image }}
+			s.Log = func(id metadata.PartitionID) (fanout.Log, error) {
+				switch {
+				case id.Partition == 0:
+					return healthy, nil
+				case test.log == nil:
+					return nil, replica.ErrUnreachable
+				}
+				return test.log, nil
+			}
+			for _, q := range []api.TailQuery{{Filter: "#", Beginning: true}, {Filter: "#", Last: 2}, {Filter: "#", Beginning: true, Limit: int64(want)}} {
+				got := 0
+				err := s.Tail(t.Context(), q, func(*api.TailRecord) error { got++; return nil })
+				if got != want || (err != nil) != test.wantErr {
+					t.Errorf("%+v: got %d records and the error %v, want %d and an error: %t", q, got, err, want, test.wantErr)
+				}
+			}
+		})
 	}
 }
