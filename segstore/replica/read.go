@@ -113,13 +113,16 @@ func (m *Manager) Readable(id metadata.PartitionID) (log *segstore.Log, inSync b
 	return l.log, m.inSync(id)
 }
 
+// ErrNotRepaired means that a read needs records that another replica may still have.
+var ErrNotRepaired = errors.New("the local disk lost records that have not been repaired yet")
+
 // ReadCommitted reads from a local replica on behalf of subscribers, giving priority to commits. It returns
 // the same errors as [segstore.Log.Read], except that records lost by the disk are fetched from other
-// replicas, so a [*segstore.CorruptError] means that no replica has them.
+// replicas. Until then it returns [ErrNotRepaired], so a [*segstore.CorruptError] means that no replica has them.
 func (m *Manager) ReadCommitted(log *segstore.Log, offset int64, buf []byte, maxSize int) ([]byte, error) {
 	out, err := log.ReadPaced(offset, buf, maxSize)
 	if lost, ok := errors.AsType[*segstore.CorruptError](err); ok && m.repairer.Repair(log.Partition(), lost.FirstOffset, lost.LastOffset) != repair.Unrecoverable {
-		return out, fmt.Errorf("the local disk lost records that have not been repaired yet: %v", err) // %v so that the result is not a CorruptError
+		return out, fmt.Errorf("%w: %v", ErrNotRepaired, err) // %v so that the result is not a CorruptError
 	}
 	return out, err
 }

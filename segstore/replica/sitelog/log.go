@@ -283,10 +283,17 @@ func (l *Log) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 		}
 	}
 	l.mu.Unlock()
-	if log != nil {
-		return l.cfg.Replicas.ReadCommitted(log, offset, buf, maxSize)
+	if log == nil {
+		return l.readRemote(offset, buf, maxSize)
 	}
-	return l.readRemote(offset, buf, maxSize)
+	out, err := l.cfg.Replicas.ReadCommitted(log, offset, buf, maxSize)
+	if errors.Is(err, replica.ErrNotRepaired) {
+		// The reader need not wait for the repair. But only the repair decides that the records are gone.
+		if remote, err := l.readRemote(offset, buf, maxSize); err == nil {
+			return remote, nil
+		}
+	}
+	return out, err
 }
 
 // takePrefetched appends prefetched batches to buf if they include the record at offset. l.mu must be held.

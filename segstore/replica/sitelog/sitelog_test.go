@@ -488,3 +488,34 @@ func TestRemoteReadWakesWatchers(t *testing.T) {
 		}
 	})
 }
+
+// unrepaired is a gateway whose disk has lost all records, none of which have been repaired yet.
+type unrepaired struct{ Replicas }
+
+func (unrepaired) ReadCommitted(_ *segstore.Log, _ int64, buf []byte, _ int) ([]byte, error) {
+	return buf, replica.ErrNotRepaired
+}
+
+// Records that await repair are read from another gateway. If none responds, they do not count as lost.
+func TestReadDuringRepair(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 3, 1, 3)
+		site.produce(p, 1)
+		for _, n := range site.nodes() {
+			logs := New(Config{Replicas: unrepaired{site.Gateways[n-1].Replicas}, Peers: testPeers{site, n}, Logger: slog.New(slog.DiscardHandler)})
+			log, err := logs.Open(p)
+			await.NoError(t, err)
+			await.True(t, func() bool {
+				return !slices.ContainsFunc(site.Gateways, func(g *tabletest.Gateway) bool { return g.Store.Log(p).HighWatermark() == 0 })
+			}, "all replicas to know that the record is committed")
+			if got, err := log.Read(0, nil, 1); err != nil || batch.EndOffset(got) != 1 {
+				t.Errorf("gateway %d: got %d bytes and %v, want the record", n, len(got), err)
+			}
+			site.setIsolated(true, n)
+			if _, err := log.Read(0, nil, 1); !errors.Is(err, replica.ErrNotRepaired) {
+				t.Errorf("isolated gateway %d: got %v, want ErrNotRepaired", n, err)
+			}
+			site.setIsolated(false, n)
+		}
+	})
+}
