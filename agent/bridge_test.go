@@ -138,7 +138,7 @@ func (a *Agent) storedIn(t *testing.T, stream string) (all []string) {
 	for next := int64(0); next < log.HighWatermark(); {
 		raw, err := log.Read(next, nil, 1)
 		await.NoError(t, err)
-		one, _, err := batch.Next(raw)
+		_, one, _, err := batch.Cut(raw)
 		await.NoError(t, err)
 		for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
 			await.NoError(t, err)

@@ -295,7 +295,7 @@ func TestReplayThroughAnotherGateway(t *testing.T) {
 			rest, err := second.store.Log(metadata.PartitionID{Stream: "mqtt"}).Read(0, nil, 1<<20)
 			for err == nil && len(rest) > 0 {
 				var one []byte
-				one, rest, err = batch.Next(rest)
+				_, one, rest, err = batch.Cut(rest)
 				for r := range batch.Records(one, batch.MaxDecodedBytes) {
 					for _, h := range r.Headers {
 						if h.Key == record.HeaderReplayed {

@@ -263,7 +263,7 @@ func readLog(t *testing.T, g *Log) (c logState) {
 				t.Fatalf("%s: got a batch at %d, %v, want one at %d", g.Partition(), h.BaseOffset, err, c.end())
 			}
 			var one []byte
-			if one, rest, err = batch.Next(rest); err != nil {
+			if _, one, rest, err = batch.Cut(rest); err != nil {
 				t.Fatal(err)
 			}
 			for r, err := range batch.Records(one, 1<<20) {

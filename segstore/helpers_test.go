@@ -97,7 +97,7 @@ func readValues(t testing.TB, g *Log, offset int64) (out []string) {
 			t.Fatalf("read nothing at %d, want the records up to %d", offset, g.HighWatermark())
 		}
 		for len(buf) > 0 {
-			one, rest, err := batch.Next(buf)
+			_, one, rest, err := batch.Cut(buf)
 			await.NoError(t, err)
 			for r, err := range batch.Records(one, 1<<20) {
 				await.NoError(t, err)
@@ -119,7 +119,7 @@ func readValues(t testing.TB, g *Log, offset int64) (out []string) {
 func offsetsOf(t testing.TB, buf []byte) (offsets []int64) {
 	t.Helper()
 	for len(buf) > 0 {
-		one, rest, err := batch.Next(buf)
+		_, one, rest, err := batch.Cut(buf)
 		await.NoError(t, err)
 		for r, err := range batch.Records(one, 1<<20) {
 			await.NoError(t, err)

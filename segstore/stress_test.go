@@ -118,7 +118,7 @@ func readAll(t *testing.T, g *Log, finished <-chan struct{}, end int64) {
 // follow checks the records in buf, starting at offset, and returns the next offset.
 func follow(id metadata.PartitionID, buf []byte, offset int64) (int64, error) {
 	for len(buf) > 0 {
-		one, rest, err := batch.Next(buf)
+		_, one, rest, err := batch.Cut(buf)
 		if err != nil {
 			return offset, err
 		}

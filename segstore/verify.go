@@ -179,10 +179,8 @@ func (v *verifier) addRepairs(log *verifiedLog) {
 
 // count adds batches to the report.
 func (v *verifier) count(p *verifiedLog, raw []byte) {
-	for len(raw) > 0 {
-		one, rest, _ := batch.Next(raw) // reads return whole batches
-		h, err := batch.Verify(one)
-		if err != nil {
+	for h, one := range batch.All(raw) {
+		if _, err := batch.Verify(one); err != nil {
 			v.problems.add("%s: a batch was damaged before it was stored: %v", p.log.Partition(), err)
 		}
 		v.report.Batches++
@@ -190,7 +188,6 @@ func (v *verifier) count(p *verifiedLog, raw []byte) {
 		v.report.Bytes += int64(len(one))
 		p.Records += int64(h.Count)
 		p.Next = h.NextOffset()
-		raw = rest
 	}
 }
 

@@ -263,7 +263,7 @@ func (r *Reader) readBatches(b []byte, i int) error {
 	p := &r.partitions[i]
 	isNew := time.Since(p.reached) < maxDelay
 	for len(b) > 0 {
-		encoded, rest, err := batch.Next(b)
+		_, encoded, rest, err := batch.Cut(b)
 		if errors.Is(err, batch.ErrTruncated) {
 			return nil
 		}

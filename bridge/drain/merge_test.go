@@ -87,7 +87,7 @@ func (l segmentedLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, erro
 	run, err := l.fakeLog.Read(offset, nil, maxBytes)
 	for i := 0; i < 3 && len(run) > 0 && err == nil; i++ {
 		var b []byte
-		b, run, err = batch.Next(run)
+		_, b, run, err = batch.Cut(run)
 		buf = append(buf, b...)
 	}
 	return buf, err

@@ -144,7 +144,7 @@ func (a *attempt) ownBatches(buf []byte) (own []byte, later bool) {
 		if h.BaseOffset >= a.end || h.LeaderEpoch > a.session.Epoch {
 			return buf[:len(buf)-len(rest)], h.BaseOffset < a.end
 		}
-		if _, rest, err = batch.Next(rest); err != nil {
+		if _, _, rest, err = batch.Cut(rest); err != nil {
 			break
 		}
 	}
@@ -187,7 +187,7 @@ func (a *attempt) readBatch(offset int64) (raw []byte, next int64, err error) {
 	if err != nil {
 		return nil, 0, err
 	}
-	raw, rest, err := batch.Next(run)
+	_, raw, rest, err := batch.Cut(run)
 	if err != nil {
 		return nil, 0, fmt.Errorf("the batch at offset %d is damaged, and its end can't be found: %w", offset, err)
 	}

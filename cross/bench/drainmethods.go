@@ -135,7 +135,7 @@ func decodeAndProduce(c DrainParams, l *repeatingLog) error {
 		}
 		for rest := buf; len(rest) > 0; next += l.batchRecords {
 			var b []byte
-			if b, rest, err = batch.Next(rest); err != nil {
+			if _, b, rest, err = batch.Cut(rest); err != nil {
 				return err
 			}
 			// The client needs a copy because buf is reused before the records are acknowledged.

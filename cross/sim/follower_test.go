@@ -97,7 +97,7 @@ func (g *gateway) handleFetched(request replica.FetchPartition, a replica.Fetche
 func (g *gateway) appendFetched(step *replica.FollowerStep, again func()) {
 	var entries []entry
 	for rest := step.Records; len(rest) > 0; {
-		one, more, err := batch.Next(rest)
+		_, one, more, err := batch.Cut(rest)
 		if err != nil {
 			panic("sim: " + err.Error())
 		}

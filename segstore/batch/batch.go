@@ -32,7 +32,7 @@
 //   - [Builder] encodes records, compresses them and computes the CRC.
 //   - [Stamp] sets the base offset and leader epoch when a leader appends the batch. The CRC does not cover
 //     these fields, so it stays valid.
-//   - [Next], [ParseHeader] and [Verify] find and validate batches read from disk or the network.
+//   - [Cut], [All], [ParseHeader] and [Verify] find and validate batches read from disk or the network.
 //   - [Rewrite] replaces header fields before the batch is sent upstream. It adjusts the CRC without reading
 //     the records, so a bit that flipped on disk is still detected.
 //   - [Records] decodes individual records. [RawReader] and [Builder.AppendRaw] move records to another batch

@@ -44,7 +44,7 @@ func FuzzNext(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		rest := b
 		for len(rest) > 0 {
-			encoded, after, err := Next(rest)
+			_, encoded, after, err := Cut(rest)
 			if err != nil {
 				if encoded != nil || len(after) != len(rest) {
 					t.Fatal("Next returned an error but did not return the whole input as the rest")

@@ -207,12 +207,6 @@ func Cut(b []byte) (h Header, encoded, rest []byte, err error) {
 	return h, b[:size:size], b[size:], nil
 }
 
-// Next is like [Cut] but does not return the header.
-func Next(b []byte) (encoded, rest []byte, err error) {
-	_, encoded, rest, err = Cut(b)
-	return encoded, rest, err
-}
-
 // All iterates over the batches in b, with their headers. It ends silently where [Cut] would return an error,
 // such as at the incomplete batch that may end a Fetch response.
 func All(b []byte) iter.Seq2[Header, []byte] {

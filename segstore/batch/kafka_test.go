@@ -155,7 +155,7 @@ func TestDecodeBatchesOfKafkaClient(t *testing.T) {
 func decodeAll(t *testing.T, batches []byte, codec metadata.Codec) (records []Record, compressed bool) {
 	t.Helper()
 	for len(batches) > 0 {
-		encoded, rest, err := Next(batches)
+		_, encoded, rest, err := Cut(batches)
 		if err != nil {
 			t.Fatal(err)
 		}

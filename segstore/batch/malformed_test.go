@@ -81,7 +81,7 @@ func TestNext(t *testing.T) {
 	}
 	rest := batches
 	for i := range 5 {
-		encoded, r, err := Next(rest)
+		_, encoded, r, err := Cut(rest)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -98,7 +98,7 @@ func TestNext(t *testing.T) {
 		rest, count := batches[:cut], 0
 		var err error
 		for err == nil && len(rest) > 0 {
-			if _, rest, err = Next(rest); err == nil {
+			if _, _, rest, err = Cut(rest); err == nil {
 				count++
 			}
 		}

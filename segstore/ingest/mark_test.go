@@ -78,7 +78,7 @@ func marksOf(t *testing.T, batches []byte) (marks []markedBatch) {
 	t.Helper()
 	n := 0
 	for len(batches) > 0 {
-		encoded, rest, err := batch.Next(batches)
+		_, encoded, rest, err := batch.Cut(batches)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -5,7 +5,7 @@
 // is temporary and skips nothing, because a record counts as lost only on proof. What a gap means is up to the
 // caller, since only the caller knows whether anyone wanted those records.
 //
-// Replication, the drain's state machine and the Kafka endpoint's Fetch don't use this package. They pass batches
+// Replica fetches, the drain's state machine and the Kafka endpoint's Fetch don't use this package. They pass batches
 // on without decoding them, and have protocols of their own for gaps.
 package logreader
 
@@ -25,6 +25,14 @@ type Log interface {
 	// Read appends whole batches to buf, starting with the one that contains offset. It appends up to maxSize
 	// bytes, but at least one batch. A [*segstore.CorruptError] means that the records are lost for good.
 	Read(offset int64, buf []byte, maxSize int) ([]byte, error)
+}
+
+// Unsynced is a Log that also provides the records above the high watermark; see [segstore.Log.ReadUnsynced].
+type Unsynced struct{ *segstore.Log }
+
+// Read implements Log.
+func (l Unsynced) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
+	return l.ReadUnsynced(offset, buf, maxSize)
 }
 
 // Gap is a range of records that can never be read.

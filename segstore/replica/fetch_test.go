@@ -129,7 +129,7 @@ func endOf(t *testing.T, records []byte) int64 {
 	t.Helper()
 	next := int64(-1)
 	for len(records) > 0 {
-		one, rest, err := batch.Next(records)
+		_, one, rest, err := batch.Cut(records)
 		if err != nil {
 			t.Fatal(err)
 		}

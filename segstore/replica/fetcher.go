@@ -361,7 +361,7 @@ func (l *localReplica) admitTruncation(step *FollowerStep) func(*batch.Header, i
 // fetchedEntries verifies the fetched batches and wraps them in journal entries.
 func (l *localReplica) fetchedEntries(step FollowerStep, lags []byte) (entries []segstore.Entry, err error) {
 	for rest := step.Records; len(rest) > 0; {
-		one, more, err := batch.Next(rest)
+		_, one, more, err := batch.Cut(rest)
 		if err == nil {
 			_, err = batch.Verify(one)
 		}

@@ -209,7 +209,7 @@ func (site *manualSite) applyStep(n metadata.NodeID, s *FollowerStep) {
 func (site *manualSite) appendFetched(n metadata.NodeID, s *FollowerStep) {
 	g := site.gateways[n]
 	for rest := s.Records; len(rest) > 0; {
-		one, more, err := batch.Next(rest)
+		_, one, more, err := batch.Cut(rest)
 		if err != nil {
 			site.t.Fatal(err)
 		}

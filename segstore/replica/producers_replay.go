@@ -10,6 +10,7 @@ import (
 	"cistern/gossip/base/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/logreader"
 )
 
 const (
@@ -136,36 +137,22 @@ func (l *localReplica) addRepaired(first, next int64) {
 // eachBatch calls fn for every readable batch from offset at up to end. It may also visit some batches beyond
 // end.
 func (l *localReplica) eachBatch(at int64, end func() int64, fn func(*batch.Header)) error {
-	var buf []byte
-	for at < end() {
-		var err error
-		if buf, err = l.log.ReadUnsynced(at, buf[:0], replayBytes); err != nil {
-			if c := (*segstore.CorruptError)(nil); errors.As(err, &c) {
-				at = c.LastOffset + 1 // the next reader of these records will log the loss
-				continue
+	reader := logreader.Reader{Log: logreader.Unsynced{Log: l.log}, Next: at, MaxBytes: replayBytes}
+	for reader.Next < end() {
+		for b, gap := range reader.Batches() {
+			if gap == nil { // the next reader of lost records will log the loss
+				fn(&b.Header)
 			}
-			if u, ok := errors.AsType[*segstore.UnreadableError](err); ok && u.Lasted >= replayReadTimeout {
-				l.m.log.Warn("cannot read records to rebuild the producer table: a late retry may be stored twice", incident.Duplicates.Attr(), "error", err)
-				at = u.LastOffset + 1
-				continue
-			}
-			if start := l.log.StartOffset(); errors.Is(err, segstore.ErrOffsetOutOfRange) && start > at {
-				at = start // retention has deleted the batch in the meantime
-				continue
-			}
-			return fmt.Errorf("read producers of %s: %w", l.id, err)
 		}
-		for rest := buf; len(rest) > 0; {
-			h, err := batch.ParseHeader(rest)
-			if err != nil {
-				return fmt.Errorf("read producers of %s: %w", l.id, err)
-			}
-			fn(&h)
-			at = h.NextOffset()
-			rest = rest[h.Size():]
-		}
-		if len(buf) == 0 {
-			break
+		unreadable, isUnreadable := errors.AsType[*segstore.UnreadableError](reader.Err)
+		switch {
+		case isUnreadable && unreadable.Lasted >= replayReadTimeout:
+			l.m.log.Warn("cannot read records to rebuild the producer table: a late retry may be stored twice", incident.Duplicates.Attr(), "error", reader.Err)
+			reader.Next = unreadable.LastOffset + 1
+		case errors.Is(reader.Err, logreader.ErrNoRecords): // the log has been truncated in the meantime
+			return nil
+		case reader.Err != nil:
+			return fmt.Errorf("read producers of %s: %w", l.id, reader.Err)
 		}
 	}
 	return nil

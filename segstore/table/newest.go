@@ -73,7 +73,7 @@ func (u *unread) get(part logPart, key string) [][]byte {
 // read fills u.values, and reports whether it got all records. A gap may still be repaired.
 func (u *unread) read() (isComplete bool) {
 	isComplete = true
-	reader := logreader.Reader{Log: unsyncedLog{u.part.log}, Next: u.part.from, MaxBytes: readBytes}
+	reader := logreader.Reader{Log: logreader.Unsynced{Log: u.part.log}, Next: u.part.from, MaxBytes: readBytes}
 	for r, gap := range reader.Until(context.Background(), u.part.to) {
 		if gap != nil {
 			isComplete = false
@@ -82,13 +82,6 @@ func (u *unread) read() (isComplete bool) {
 		u.values[string(r.Key)] = append(u.values[string(r.Key)], bytes.Clone(r.Value))
 	}
 	return isComplete && reader.Err == nil
-}
-
-// unsyncedLog is a log whose reads go beyond the high watermark.
-type unsyncedLog struct{ *segstore.Log }
-
-func (l unsyncedLog) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
-	return l.ReadUnsynced(offset, buf, maxSize)
 }
 
 // AwaitInSync waits as long as the table has a leader that the local replica is not in sync with, or until

@@ -63,7 +63,7 @@ func (d Decoder) PackedFile(file string, onBlock func(packed.Block), onBatch fun
 		onBlock(block)
 		for len(rest) > 0 && err == nil {
 			var one []byte
-			if one, rest, err = batch.Next(rest); err == nil {
+			if _, one, rest, err = batch.Cut(rest); err == nil {
 				err = onBatch(d.batchFrame(one))
 			}
 		}

@@ -103,7 +103,7 @@ func (p upstreamPartition) Record(ctx context.Context, offset int64) (batch.Reco
 	if err != nil {
 		return batch.Record{}, err
 	}
-	if first, _, err := batch.Next(batches); err == nil {
+	if _, first, _, err := batch.Cut(batches); err == nil {
 		if r, ok := batch.RecordAt(first, offset); ok {
 			return r, nil
 		}

@@ -280,7 +280,7 @@ func (tu *testUpstream) expectTimes(log *sinktest.Log) {
 	tu.t.Helper()
 	want := map[string]int64{}
 	for rest := stored(tu.t, log); len(rest) > 0; {
-		b, next, err := batch.Next(rest)
+		_, b, next, err := batch.Cut(rest)
 		await.NoError(tu.t, err)
 		for r, err := range batch.Records(b, batch.MaxDecodedBytes) {
 			await.NoError(tu.t, err)

@@ -40,9 +40,9 @@ func TestRecordsAreSentUnchanged(t *testing.T) {
 				t.Fatalf("the upstream has %d bytes, want %d", len(got), len(stored))
 			}
 			for len(stored) > 0 {
-				onFlash, restStored, err := batch.Next(stored)
+				_, onFlash, restStored, err := batch.Cut(stored)
 				await.NoError(t, err)
-				atUpstream, restGot, err := batch.Next(got)
+				_, atUpstream, restGot, err := batch.Cut(got)
 				await.NoError(t, err)
 				stored, got = restStored, restGot
 				a, _ := batch.ParseHeader(onFlash)
@@ -85,7 +85,7 @@ func (tu *testUpstream) fetch(t *testing.T, topic string, size int) []byte {
 		await.NoError(t, err)
 		before := next
 		for rest := f.Batches; ; {
-			b, r, err := batch.Next(rest)
+			_, b, r, err := batch.Cut(rest)
 			if err != nil {
 				break
 			}

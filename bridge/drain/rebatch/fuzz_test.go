@@ -37,7 +37,7 @@ func FuzzNext(f *testing.F) {
 			s.Correct(run)
 			p, err := s.Next(run, nil, o)
 			if err != nil {
-				_, rest, nextErr := batch.Next(run)
+				_, _, rest, nextErr := batch.Cut(run)
 				if _, ok := errors.AsType[*DamageError](err); !ok || nextErr != nil {
 					return
 				}
@@ -58,7 +58,7 @@ func checkRecords(t *testing.T, run []byte, p *OutBatch) {
 	}
 	var want []batch.Record
 	for len(run) > 0 {
-		one, rest, err := batch.Next(run)
+		_, one, rest, err := batch.Cut(run)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -90,7 +90,7 @@ func checkRecords(t *testing.T, run []byte, p *OutBatch) {
 func seal(run []byte) []byte {
 	run = bytes.Clone(run)
 	for rest := run; ; {
-		one, after, err := batch.Next(rest)
+		_, one, after, err := batch.Cut(rest)
 		if err != nil || len(after) == len(rest) {
 			return run
 		}

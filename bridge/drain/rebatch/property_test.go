@@ -163,7 +163,7 @@ func (l *storedLog) drain(t *testing.T, s *Shaper, options func() Options) {
 	sent := 0
 	for run := l.run; len(run) > 0; {
 		s.Correct(run)
-		one, rest, err := batch.Next(run)
+		_, one, rest, err := batch.Cut(run)
 		if err != nil {
 			t.Fatal(err)
 		}

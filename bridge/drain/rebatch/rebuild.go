@@ -183,7 +183,7 @@ func (w *worker) gather(run []byte, n int, o *Options) error {
 	var y sched.Yielder
 	for i := range n {
 		y.Yield()
-		b, rest, err := batch.Next(run)
+		_, b, rest, err := batch.Cut(run)
 		if err != nil {
 			return err
 		}

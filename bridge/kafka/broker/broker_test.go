@@ -260,7 +260,7 @@ func describe(resp *kmsg.FetchResponse) (all []string) {
 
 func offsets(batches []byte) (first, next int64) {
 	for first = -1; len(batches) > 0; {
-		one, rest, err := batch.Next(batches)
+		_, one, rest, err := batch.Cut(batches)
 		if err != nil {
 			return -1, -1
 		}

@@ -346,11 +346,11 @@ const fetchZstdVersion = 10
 // client to detect.
 func (s *Server) replaceZstd(batches []byte) (out []byte) {
 	for len(batches) > 0 {
-		one, rest, err := batch.Next(batches)
+		h, one, rest, err := batch.Cut(batches)
 		if err != nil {
 			return append(out, batches...)
 		}
-		if h, _ := batch.ParseHeader(one); h.Codec() == metadata.CodecZstd {
+		if h.Codec() == metadata.CodecZstd {
 			if p, err := s.cfg.Shaper.Next(one, nil, rebatch.Options{Codecs: []metadata.Codec{metadata.CodecGzip}}); err == nil {
 				one = p.Bytes
 				batch.Stamp(one, h.BaseOffset, h.LeaderEpoch)

@@ -320,7 +320,7 @@ func TestReplacedZstd(t *testing.T) {
 		req.Version = version
 		rest, next := request[*kmsg.FetchResponse](t, s.connect(), req).Topics[0].Partitions[0].RecordBatches, int64(0)
 		for len(rest) > 0 {
-			one, after, err := batch.Next(rest)
+			_, one, after, err := batch.Cut(rest)
 			if err != nil {
 				t.Fatal(err)
 			}

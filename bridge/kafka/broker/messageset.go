@@ -25,10 +25,11 @@ const (
 // next is the offset to continue from. On error, set holds the records converted so far.
 func messageSet(batches []byte, first int64, maxSize int) (set []byte, next int64, err error) {
 	for next = first; len(batches) > 0; {
-		var one []byte
-		if one, batches, err = batch.Next(batches); err != nil {
+		h, one, rest, err := batch.Cut(batches)
+		if err != nil {
 			return set, next, err
 		}
+		batches = rest
 		for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
 			if err != nil {
 				return set, next, err
@@ -42,7 +43,6 @@ func messageSet(batches []byte, first int64, maxSize int) (set []byte, next int6
 				return set, next, nil
 			}
 		}
-		h, _ := batch.ParseHeader(one)   // already validated by Records
 		next = max(next, h.NextOffset()) // the placeholder batch for lost records is empty
 	}
 	return set, next, nil

@@ -75,7 +75,7 @@ func (g *produceGateway) values(t *testing.T, partition int32) (values []string)
 		batches, err := log.Read(at, nil, 1<<20)
 		for len(batches) > 0 && err == nil {
 			var one []byte
-			if one, batches, err = batch.Next(batches); err != nil {
+			if _, one, batches, err = batch.Cut(batches); err != nil {
 				break
 			}
 			for r, err := range batch.Records(one, batch.MaxBuilderBytes) {

@@ -49,7 +49,7 @@ func removeLastBatches(t *testing.T, b *apachekafka.Broker, topic string, batche
 	var sizes []int
 	for rest := stored; len(rest) > 0; {
 		var one []byte
-		one, rest, err = batch.Next(rest)
+		_, one, rest, err = batch.Cut(rest)
 		must(t, err)
 		sizes = append(sizes, len(one))
 	}

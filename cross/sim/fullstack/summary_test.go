@@ -210,7 +210,7 @@ func (p *process) storedRecords() (all map[int]bool, ok bool) {
 			at = batch.EndOffset(raw)
 			for len(raw) > 0 {
 				var one []byte
-				one, raw, err = batch.Next(raw)
+				_, one, raw, err = batch.Cut(raw)
 				p.must(err)
 				for r, err := range batch.Records(one, 1<<20) {
 					p.must(err)

@@ -101,19 +101,17 @@ func (r *Repairer) patch(log *segstore.Log, received []byte, at, last int64) (ch
 // batchesInRange returns the batches in raw that contain records from at through last, and the offset after those
 // batches. Verifying them is left to Log.Patch.
 func batchesInRange(raw []byte, at, last int64) (b []byte, next int64) {
-	for size := 0; ; {
-		h, one, _, err := batch.Cut(raw[size:])
-		if err != nil {
-			return raw[:size], next
-		}
+	size := 0
+	for h, one := range batch.All(raw) {
 		leavesGap := h.BaseOffset > max(at, next)
 		outOfRange := h.BaseOffset > last || h.NextOffset() <= at
 		if leavesGap || outOfRange {
-			return raw[:size], next
+			break
 		}
 		size += len(one)
 		next = h.NextOffset()
 	}
+	return raw[:size], next
 }
 
 // request requests records from a gateway, unless that gateway has recently failed to respond. An error means

@@ -194,7 +194,7 @@ func (s *subscriber) read() error {
 		return err
 	}
 	for len(raw) > 0 {
-		one, rest, err := batch.Next(raw)
+		_, one, rest, err := batch.Cut(raw)
 		if err != nil {
 			s.t.Error(err)
 		}
