@@ -190,13 +190,6 @@ func (l *Log) Epoch() int32 {
 	return l.epoch
 }
 
-// SetEpoch sets the leader epoch that is stamped on appended batches. The epoch never decreases.
-func (l *Log) SetEpoch(epoch int32) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.epoch = max(l.epoch, epoch)
-}
-
 // EndOffsetForEpoch returns the largest epoch in the log that is not greater than the given one, and the
 // offset after its last record (KIP-101, KIP-279). It returns -1, -1 if there is no such epoch.
 func (l *Log) EndOffsetForEpoch(epoch int32) (int32, int64) {

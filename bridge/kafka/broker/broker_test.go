@@ -42,6 +42,7 @@ type testServer struct {
 // testLog is a log that can simulate lost records and a known end.
 type testLog struct {
 	*segstore.Log
+	epoch               int32 // the leader epoch in which appendBatch writes
 	mu                  sync.Mutex
 	lostFirst, lostNext int64
 	knownEnd            int64 // no gateway has records from this offset on; 0 if unknown
@@ -107,8 +108,7 @@ func newTestServer(t *testing.T) *testServer {
 		stream.Partitions[i] = metadata.PartitionState{Replicas: []metadata.NodeID{1}, ISR: []metadata.NodeID{1}, Leader: 1, LeaderEpoch: testEpoch}
 		log := store.Log(metadata.PartitionID{Stream: testStream, Partition: int32(i)})
 		log.Replicate(nil)
-		log.SetEpoch(testEpoch)
-		s.logs[i] = &testLog{Log: log, asked: make(chan int64, 1)}
+		s.logs[i] = &testLog{Log: log, epoch: testEpoch, asked: make(chan int64, 1)}
 	}
 	s.image.Members[1] = metadata.Member{ID: 1, Name: "a"}
 	s.image.Streams[testStream] = stream
@@ -185,7 +185,9 @@ func (s *testServer) appendBatch(partition int, b *batch.Builder, records ...bat
 	}
 	encoded, err := b.AppendTo(nil, batch.NoProducer)
 	if err == nil {
-		_, err = s.store.Commit(segstore.Entry{Log: s.logs[partition].Log, Batch: encoded})
+		log := s.logs[partition]
+		inEpoch := func(*batch.Header, int64) (int32, error) { return log.epoch, nil }
+		_, err = s.store.Commit(segstore.Entry{Log: log.Log, Batch: encoded, Admit: inEpoch})
 	}
 	if err != nil {
 		s.t.Fatal(err)

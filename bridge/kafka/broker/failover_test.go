@@ -69,7 +69,7 @@ func TestConsumerFollowsLeader(t *testing.T) {
 	got, _ := readTo(t, client, 9)
 	wantOffsets(t, got, 0, 9)
 	old.stop()
-	next.logs[0].SetEpoch(testEpoch + 1)
+	next.logs[0].epoch = testEpoch + 1
 	next.append(0, 5, 10, 1)
 	if offset := await.Value(t, next.logs[0].asked, "the consumer to wait at the new leader"); offset != 10 {
 		t.Errorf("the consumer waits for offset %d, want 10", offset)
@@ -92,7 +92,7 @@ func TestConsumerNoticesUncleanElection(t *testing.T) {
 	}
 	old.commit(0)
 	next.append(0, 6, 10, 1)
-	next.logs[0].SetEpoch(testEpoch + 1)
+	next.logs[0].epoch = testEpoch + 1
 	for range 10 {
 		next.append(0, 1, 10, 1)
 	}

@@ -108,7 +108,7 @@ func TestOffsetForLeaderEpoch(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t)
 	s.append(0, 5, 10, 1)
-	s.logs[0].SetEpoch(testEpoch + 2)
+	s.logs[0].epoch = testEpoch + 2
 	s.append(0, 3, 10, 1)
 	s.image.Streams[testStream].Partitions[0].LeaderEpoch = testEpoch + 2
 	conn := s.connect()
