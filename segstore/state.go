@@ -193,8 +193,10 @@ func (s *State) set(key string, value []byte) (stateEntry, error) {
 func (s *State) all() ([]stateEntry, uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	out := slices.AppendSeq(make([]stateEntry, 0, len(s.entries)), maps.Values(s.entries))
-	slices.SortFunc(out, func(a, b stateEntry) int { return strings.Compare(a.Key, b.Key) })
+	out := make([]stateEntry, 0, len(s.entries))
+	for _, key := range slices.Sorted(maps.Keys(s.entries)) {
+		out = append(out, s.entries[key])
+	}
 	return out, s.version
 }
 

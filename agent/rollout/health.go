@@ -203,12 +203,12 @@ func (h *HealthCheck) drainedBefore(site siteState) (all []partition) {
 	if h.Before.Uplinks == 0 {
 		return nil
 	}
-	for _, p := range site.partitions() {
-		if p.drained && !slices.Contains(h.Before.Stuck, p.id.String()) {
+	byID := site.partitions()
+	for _, id := range slices.SortedFunc(maps.Keys(byID), metadata.PartitionID.Compare) {
+		if p := byID[id]; p.drained && !slices.Contains(h.Before.Stuck, id.String()) {
 			all = append(all, p)
 		}
 	}
-	slices.SortFunc(all, func(a, b partition) int { return a.id.Compare(b.id) })
 	return all
 }
 

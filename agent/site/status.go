@@ -3,6 +3,7 @@ package site
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -109,13 +110,13 @@ func (s *ReplicatedSite) members(image *metadata.Image, q quorum.Status) []api.M
 		m.UDPBlocked = g.UDPBlocked
 	}
 	all := make([]api.Member, 0, len(byName))
-	for _, m := range byName {
+	for _, name := range slices.Sorted(maps.Keys(byName)) {
+		m := byName[name]
 		m.Self = m.Name == s.name
 		m.Voter = slices.Contains(q.Voters, m.Name)
 		m.QuorumLeader = m.Name == q.Leader
 		all = append(all, *m)
 	}
-	slices.SortFunc(all, func(a, b api.Member) int { return cmp.Compare(a.Name, b.Name) })
 	return all
 }
 

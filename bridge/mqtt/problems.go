@@ -170,15 +170,15 @@ func (p *Problems) list() []problem.Problem {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.expire(time.Now())
+	all := slices.SortedFunc(maps.Values(p.all), func(a, b *problem.Problem) int {
+		return cmp.Or(cmp.Compare(b.Count, a.Count), a.First.Compare(b.First), cmp.Compare(a.Client, b.Client))
+	})
 	list := []problem.Problem{}
-	for _, t := range p.all {
+	for _, t := range all {
 		if isCertain(t) {
 			list = append(list, *t)
 		}
 	}
-	slices.SortFunc(list, func(a, b problem.Problem) int {
-		return cmp.Or(cmp.Compare(b.Count, a.Count), a.First.Compare(b.First), cmp.Compare(a.Client, b.Client))
-	})
 	return list
 }
 

@@ -1,7 +1,6 @@
 package controller
 
 import (
-	"cmp"
 	"maps"
 	"reflect"
 	"slices"
@@ -116,12 +115,11 @@ func forEachPartition(img *metadata.Image, f func(id metadata.PartitionID, p *me
 // membersByID returns the members for which keep returns true, sorted by ID.
 func membersByID(img *metadata.Image, keep func(m *metadata.Member) bool) []metadata.Member {
 	var out []metadata.Member
-	for _, m := range img.Members {
-		if keep(&m) {
+	for _, id := range slices.Sorted(maps.Keys(img.Members)) {
+		if m := img.Members[id]; keep(&m) {
 			out = append(out, m)
 		}
 	}
-	slices.SortFunc(out, func(a, b metadata.Member) int { return cmp.Compare(a.ID, b.ID) })
 	return out
 }
 

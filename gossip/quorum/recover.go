@@ -100,7 +100,7 @@ func inspect(s *store) (Report, error) {
 	}
 	r.Image = m.image.Load()
 	r.Site = r.Image.Site
-	r.Members = slices.SortedFunc(maps.Values(r.Image.Members), func(a, b metadata.Member) int { return strings.Compare(a.Name, b.Name) })
+	r.Members = slices.SortedStableFunc(maps.Values(r.Image.Members), func(a, b metadata.Member) int { return strings.Compare(a.Name, b.Name) })
 	return r, nil
 }
 

@@ -94,10 +94,11 @@ func (f *Forwarder) stop() {
 	}
 }
 
+// all returns the routes, sorted by partition.
 func (f *Forwarder) all() []*route {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	return slices.Collect(maps.Values(f.routes))
+	return slices.SortedFunc(maps.Values(f.routes), func(a, b *route) int { return a.id.Compare(b.id) })
 }
 
 // changed passes the partitions' new metadata to the routes.

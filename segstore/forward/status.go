@@ -1,7 +1,6 @@
 package forward
 
 import (
-	"slices"
 	"time"
 
 	"cistern/gossip/metadata"
@@ -34,7 +33,6 @@ func (f *Forwarder) Status() Status {
 			s.Partitions = append(s.Partitions, p)
 		}
 	}
-	slices.SortFunc(s.Partitions, func(a, b PartitionStatus) int { return a.Partition.Compare(b.Partition) })
 	return s
 }
 

@@ -42,10 +42,9 @@ func (p *Partition) Status() Status {
 	if p.role == RoleLeader {
 		s.MaybeAcked = max(0, p.epochStart-p.hw)
 	}
-	for n, f := range p.followers {
-		s.Followers = append(s.Followers, p.followerStatus(n, f))
+	for _, n := range slices.Sorted(maps.Keys(p.followers)) {
+		s.Followers = append(s.Followers, p.followerStatus(n, p.followers[n]))
 	}
-	slices.SortFunc(s.Followers, func(a, b FollowerStatus) int { return int(a.Node) - int(b.Node) })
 	return s
 }
 

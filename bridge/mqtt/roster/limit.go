@@ -67,7 +67,7 @@ func (r *Roster) trim(now time.Duration, p pool) {
 		return
 	}
 	// No principal stands out anymore.
-	for _, c := range slices.SortedFunc(remaining, func(a, b quota.Claim) int { return cmp.Compare(b.Rank, a.Rank) }) {
+	for _, c := range slices.SortedStableFunc(remaining, func(a, b quota.Claim) int { return cmp.Compare(b.Rank, a.Rank) }) {
 		if size > limit.Max {
 			c.Evict()
 		}
