@@ -152,3 +152,28 @@ func TestOnlyUnmarkedBatchesAreDecompressed(t *testing.T) {
 		}
 	}
 }
+
+// Retention deletes a damaged record while the leader is trying to read it. The other gateway must still get its turn.
+func TestGapOpensDuringUpdate(t *testing.T) {
+	inSmallSite(t, func(t *testing.T, s *site) {
+		other := s.newReplica()
+		defer other.close()
+		a, b := s.start("a"), other.start("b")
+		defer a.stop()
+		defer b.stop()
+		s.publish(0, "valve", "closed")
+		other.publish(0, "valve", "closed")
+		s.rot("closed")
+		s.down.Store(true)
+		s.onNextLog.Store(new(s.displaceAll))
+		time.Sleep(3 * updateInterval)
+		s.down.Store(false)
+		if s.onNextLog.Load() != nil {
+			t.Fatal("the leader has not tried to read the damaged record")
+		}
+		if lines := s.incidents(); len(lines) > 0 {
+			t.Errorf("got the incidents %q, want none", lines)
+		}
+		a.expect(t, map[string]string{"valve": "closed"})
+	})
+}

@@ -31,6 +31,8 @@ import (
 // site has a single journal and a single table that all of its gateways share, as if replication were
 // instantaneous.
 type site struct {
+	onNextLog atomic.Pointer[func()] // runs once, when a gateway next opens a replicated log
+
 	t         *testing.T
 	disk      *vfstest.PowerCut
 	store     *segstore.Store
@@ -106,6 +108,9 @@ func (s *site) close() {
 }
 
 func (s *site) log(p metadata.PartitionID) (fanout.Log, error) {
+	if f := s.onNextLog.Swap(nil); f != nil {
+		(*f)()
+	}
 	if s.down.Load() {
 		return nil, errors.New("no gateway is responding")
 	}

@@ -205,12 +205,24 @@ func (i *Index) update(ctx context.Context, log *segstore.Log, g *progress) erro
 		}
 	}
 	for g.next < log.HighWatermark() && ctx.Err() == nil {
+		start := log.StartOffset()
 		if mustWait, err := i.announceGap(ctx, log, g); mustWait || err != nil {
 			return err
 		}
-		found, next, err := i.collect(log.Partition(), repairingLog{log, i}, g.next, log.HighWatermark())
+		// Retention may open a gap during the read. That must be announced first too, since another gateway may fill it.
+		isUnannounced := false
+		found, next, err := collectReadable(log.Partition(), repairingLog{log, i}, g.next, log.HighWatermark(), func(gap *logreader.Gap) {
+			if errors.Is(gap.Cause, logreader.ErrDeleted) && i.findGap(log, gap.From) > start {
+				isUnannounced = true
+			} else {
+				i.warnIfLost(log.Partition(), gap)
+			}
+		})
 		if err != nil {
 			return err
+		}
+		if isUnannounced {
+			continue
 		}
 		i.rescued.addTo(found, log.Partition(), g.next, next)
 		if err := i.put(ctx, log.Partition(), g, found, next); err != nil {
@@ -249,12 +261,14 @@ type collector struct {
 // collect returns the last retained message of each topic in a chunk of the log that starts at from. next is
 // the offset after that chunk, which may be less than end or slightly beyond it.
 func (i *Index) collect(p metadata.PartitionID, log fanout.Log, from, end int64) (found map[string]value, next int64, err error) {
-	return collectReadable(p, log, from, end, func(gap *logreader.Gap) {
-		if !i.rescued.covers(p, gap.From, gap.To) {
-			i.c.Logger.Warn("mqtt: retained messages may be missing: their records can't be read", incident.StateLost.Attr(),
-				"partition", p.String(), "first", gap.From, "last", gap.To-1, "error", gap.Cause)
-		}
-	})
+	return collectReadable(p, log, from, end, func(gap *logreader.Gap) { i.warnIfLost(p, gap) })
+}
+
+func (i *Index) warnIfLost(p metadata.PartitionID, gap *logreader.Gap) {
+	if !i.rescued.covers(p, gap.From, gap.To) {
+		i.c.Logger.Warn("mqtt: retained messages may be missing: their records can't be read", incident.StateLost.Attr(),
+			"partition", p.String(), "first", gap.From, "last", gap.To-1, "error", gap.Cause)
+	}
 }
 
 // collectReadable is like collect, but leaves it to onGap to deal with the records that have been lost or deleted.
