@@ -44,13 +44,13 @@ const (
 const maxTopicLevels = 200
 
 // compileRoutes validates and compiles routes. partitions returns a stream's partition count.
-func compileRoutes(routes []record.Route, partitions func(string) int32) ([]*route, error) {
+func compileRoutes(routes []record.Route, partitions func(string) int32, site string) ([]*route, error) {
 	if len(routes) == 0 {
 		routes = DefaultRoutes()
 	}
 	compiled := make([]*route, 0, len(routes))
 	for i, r := range routes {
-		c, err := compileRoute(r, partitions)
+		c, err := compileRoute(r, partitions, site)
 		if err != nil {
 			return nil, fmt.Errorf("mqtt: route %d (filter %q): %w", i+1, r.Filter, err)
 		}
@@ -59,18 +59,18 @@ func compileRoutes(routes []record.Route, partitions func(string) int32) ([]*rou
 	return compiled, nil
 }
 
-func compileRoute(r record.Route, partitions func(string) int32) (*route, error) {
+func compileRoute(r record.Route, partitions func(string) int32, site string) (*route, error) {
 	c := &route{Route: r, partitions: partitions(r.Stream)}
 	if c.partitions < 1 {
 		return nil, fmt.Errorf("stream %q does not exist", r.Stream)
 	}
 	var err error
-	c.key, err = compileKey(r.Key)
+	c.key, err = compileKey(r.Key, site)
 	c.keyIsTopic = len(c.key) == 1 && c.key[0].kind == keyTopic
 	return c, err
 }
 
-func compileKey(template string) ([]keyPart, error) {
+func compileKey(template, site string) ([]keyPart, error) {
 	if template == "" {
 		return []keyPart{{kind: keyTopic}}, nil
 	}
@@ -87,7 +87,7 @@ func compileKey(template string) ([]keyPart, error) {
 		if !closed {
 			return nil, fmt.Errorf("key template %q: a { without a }", template)
 		}
-		part, err := namedPart(name)
+		part, err := namedPart(name, site)
 		if err != nil {
 			return nil, fmt.Errorf("key template %q: %w", template, err)
 		}
@@ -97,8 +97,10 @@ func compileKey(template string) ([]keyPart, error) {
 	return parts, nil
 }
 
-func namedPart(name string) (keyPart, error) {
+func namedPart(name, site string) (keyPart, error) {
 	switch name {
+	case "site":
+		return keyPart{kind: keyText, text: site}, nil
 	case "topic":
 		return keyPart{kind: keyTopic}, nil
 	case "clientid":
@@ -108,7 +110,7 @@ func namedPart(name string) (keyPart, error) {
 	}
 	level, err := strconv.Atoi(name)
 	if err != nil || level < 1 || level > maxTopicLevels {
-		return keyPart{}, fmt.Errorf("{%s} is unknown: use {topic}, {clientid}, {sparkplug} or {1} to {%d}", name, maxTopicLevels)
+		return keyPart{}, fmt.Errorf("{%s} is unknown: use {site}, {topic}, {clientid}, {sparkplug} or {1} to {%d}", name, maxTopicLevels)
 	}
 	return keyPart{kind: keyLevel, level: level}, nil
 }
@@ -124,23 +126,26 @@ func (r *route) topicDecidesPartition() bool {
 	return r.keyIsTopic && !r.HasKafkaProducers
 }
 
-// appendKey appends the key of a record to dst.
-func (r *route) appendKey(dst []byte, topic, client string) []byte {
+// keyFor returns the key of a record, which is never empty.
+func (r *route) keyFor(topic, client string) (key []byte) {
 	for _, part := range r.key {
 		switch part.kind {
 		case keyText:
-			dst = append(dst, part.text...)
+			key = append(key, part.text...)
 		case keyTopic:
-			dst = append(dst, topic...)
+			key = append(key, topic...)
 		case keyClient:
-			dst = append(dst, client...)
+			key = append(key, client...)
 		case keySparkplug:
-			dst = appendNode(dst, topic)
+			key = appendNode(key, topic)
 		case keyLevel:
-			dst = append(dst, topicLevel(topic, part.level)...)
+			key = append(key, topicLevel(topic, part.level)...)
 		}
 	}
-	return dst
+	if len(key) == 0 { // it would be null, which a compacted topic rejects and a table skips
+		return []byte(topic)
+	}
+	return key
 }
 
 // appendNode appends GROUP/NODE for the Sparkplug topics spBv1.0/GROUP/TYPE/NODE and

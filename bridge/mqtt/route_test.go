@@ -142,7 +142,7 @@ func TestInvalidRoutes(t *testing.T) {
 		"unknown name": {record.Route{Filter: "#", Stream: "s", Key: "{user}"}, "{user} is unknown"},
 		"level 0":      {record.Route{Filter: "#", Stream: "s", Key: "{0}"}, "{0} is unknown"},
 	} {
-		_, err := compileRoutes([]record.Route{tc.route}, fourPartitions)
+		_, err := compileRoutes([]record.Route{tc.route}, fourPartitions, "")
 		if err == nil || !strings.Contains(err.Error(), tc.want) || !strings.Contains(err.Error(), "route 1") {
 			t.Errorf("%s: got %v, want route 1: ... %s", name, err, tc.want)
 		}
@@ -162,6 +162,8 @@ func TestMap(t *testing.T) {
 	router, err := NewRouter([]record.Route{
 		{Filter: "cmd/#", Stream: "commands", Key: "{2}", Tombstone: true, OmitsTopic: true},
 		{Filter: "metered/#", Stream: "mqtt", OmitsTopic: true},
+		{Filter: "door/#", Stream: "mqtt", Key: "{site}/{topic}", OmitsTopic: true},
+		{Filter: "bridged/#", Stream: "mqtt", Key: "{clientid}{3}"},
 		{Filter: "#", Stream: "mqtt"},
 	}, fourPartitions, "north", func(dst []byte, now time.Time) []byte { return batch.AppendClockMark(dst, "b007", 12345) })
 	if err != nil {
@@ -176,6 +178,9 @@ func TestMap(t *testing.T) {
 		{"plant/temp", "x", 1, false, false, `plant/temp "x" [mqtt.topic=plant/temp cistern.site=north cistern.clock=unset b007 12345]`},
 		{"plant/temp", "", 2, true, true, `plant/temp "" [mqtt.qos=2 mqtt.retain=1 mqtt.dup=1 mqtt.topic=plant/temp cistern.site=north cistern.clock=unset b007 12345]`},
 		{"metered/temp", "x", 1, false, false, `metered/temp "x" [cistern.site=north cistern.clock=unset b007 12345]`},
+		{"door/state", "x", 1, false, false, `north/door/state "x" [mqtt.topic=door/state cistern.site=north cistern.clock=unset b007 12345]`},
+		{"bridged/temp", "x", 1, false, false, `bridged/temp "x" [mqtt.topic=bridged/temp cistern.site=north cistern.clock=unset b007 12345]`},
+		{"cmd/", "x", 1, false, false, `cmd/ "x" [mqtt.topic=cmd/ cistern.site=north cistern.clock=unset b007 12345]`},
 		{"cmd/valve", "", 0, false, false, `valve null [mqtt.qos=0 mqtt.topic=cmd/valve cistern.site=north cistern.clock=unset b007 12345]`},
 	} {
 		var r batch.Record

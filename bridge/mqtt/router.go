@@ -23,11 +23,11 @@ type Router struct {
 // NewRouter validates the routes and returns a Router. If routes is empty, it uses [DefaultRoutes]. It
 // returns an error if a route names an unknown stream or has an invalid key template.
 //
-// partitions returns a stream's partition count, or 0 if the stream does not exist. site is the value of the
-// cistern.site header, which is omitted if site is "". clockMark is called for each record to append the
-// value of the cistern.clock header, or nothing if the clock is correct. It may be nil.
+// partitions returns a stream's partition count, or 0 if the stream does not exist. site is the value of {site}
+// in a key and of the cistern.site header, which is omitted if site is "". clockMark is called for each record to
+// append the value of the cistern.clock header, or nothing if the clock is correct. It may be nil.
 func NewRouter(routes []record.Route, partitions func(stream string) int32, site string, clockMark func(dst []byte, now time.Time) []byte) (*Router, error) {
-	compiled, err := compileRoutes(routes, partitions)
+	compiled, err := compileRoutes(routes, partitions, site)
 	if err != nil {
 		return nil, err
 	}
@@ -101,7 +101,7 @@ func (r *Router) resolve(topic, client string) destination {
 		return d
 	}
 	d.route = r.routes[i]
-	d.key = d.route.appendKey(nil, topic, client)
+	d.key = d.route.keyFor(topic, client)
 	d.partition = d.route.partition(d.key)
 	return d
 }
