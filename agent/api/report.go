@@ -94,6 +94,9 @@ type Delivery struct {
 	DrainedUpTo time.Time `json:"drained_up_to,omitzero"`
 	Members     int       `json:"members,omitempty"` // number of gateways in the site; 0 if standalone
 
+	// LacksEarlier means that the cluster was replaced unexpectedly, and lacks records; see status.LeftBehind.
+	LacksEarlier bool `json:"lacks_earlier,omitempty"`
+
 	HasDeadLetters     bool  `json:"has_dead_letters,omitempty"`
 	DeletedDeadLetters int64 `json:"deleted_dead_letters,omitempty"` // by operators, since the data directory was created
 

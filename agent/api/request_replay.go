@@ -50,13 +50,16 @@ type ReplayRequest struct {
 	Since   time.Time `json:"since,omitzero"`    // the earliest timestamp; zero: all that are stored
 	Until   time.Time `json:"until,omitzero"`    // exclusive; zero: no limit
 	Force   bool      `json:"force,omitempty"`   // even if records of the range were deleted
-	Records string    `json:"records,omitempty"` // only these offsets of one log, as LOG:FIRST-LAST; see `cistern verify`
+	Records string    `json:"records,omitempty"` // only these offsets of one log, as LOG:FIRST-LAST; see `cistern verify`. Or PreviousCluster
 
 	// A gateway sets these when it asks another gateway to replay some of the partitions that the latter
 	// drains.
 	ID         string                 `json:"id,omitempty"`
 	Partitions []metadata.PartitionID `json:"partitions,omitempty"`
 }
+
+// PreviousCluster is the value of ReplayRequest.Records that selects the records in status.Uplink.LeftBehind.
+const PreviousCluster = "previous-cluster"
 
 // ReplayProgress is the state of a replay, over all gateways that take part.
 type ReplayProgress struct {

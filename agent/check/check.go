@@ -86,9 +86,13 @@ const upstreamTimeout = time.Minute
 // Upstream is [uplink.Try] with a time limit, which becomes a finding if it is reached.
 func Upstream(ctx context.Context, c config.Config) (preflight.Report, error) {
 	c.Gateway.Name = datadir.Name(&c.Gateway)
+	store, _, err := segstore.OpenDryRun(datadir.StoreConfig(&c, discard))
+	if err == nil { // otherwise Start reports why
+		defer store.Close()
+	}
 	ctx, cancel := context.WithTimeout(ctx, upstreamTimeout)
 	defer cancel()
-	report, err := uplink.Try(ctx, &c)
+	report, err := uplink.Try(ctx, &c, store)
 	if ctx.Err() != nil {
 		report.Findings = append(report.Findings, preflight.Finding{Result: preflight.Failed, Subject: "time limit",
 			Text: "the check did not finish within " + human.Age(upstreamTimeout), Fix: "check the link, and run the check again"})

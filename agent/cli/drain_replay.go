@@ -59,7 +59,7 @@ func newDrainReplay() *cobra.Command {
 	}, f.run)
 	f.addTo(c)
 	c.Flags().BoolVar(&f.request.Force, "force", false, "even if a part of the range was deleted")
-	c.Flags().StringVar(&f.request.Records, "records", "", "only this `RANGE`, as \"cistern verify\" prints it")
+	c.Flags().StringVar(&f.request.Records, "records", "", "only a `RANGE` from \"cistern verify\", or "+api.PreviousCluster)
 	globalBool(c, "json", &f.json)
 	return c
 }
@@ -71,7 +71,7 @@ func (f *replayFlags) check(now time.Time) error {
 		if f.since+f.until != "" || len(f.streams)+len(f.topics) > 0 {
 			return usageError("", "--records can't be combined with --since, --until, --stream or --topic")
 		}
-		if _, err := record.ParseLogRange(f.request.Records); err != nil {
+		if _, err := record.ParseLogRange(f.request.Records); err != nil && f.request.Records != api.PreviousCluster {
 			return usageError("", "--records: %w", err)
 		}
 		return nil

@@ -135,4 +135,8 @@ func (c *Config) FirstTarget(s *metadata.StreamConfig) int64 {
 }
 
 // ErrPartitionsFixed is returned on an attempt to change a stream's partition count.
-var ErrPartitionsFixed = errors.New("the number of partitions can't be changed: the order of a device's records would break")
+var ErrPartitionsFixed = errors.New("the number of partitions can't be changed: keys would move to other partitions, and lose their order")
+
+// MorePartitionsHint is the fix for ErrPartitionsFixed.
+const MorePartitionsHint = "keep that number. First enlarge the Kafka topic, then declare a new stream with that topic and as many partitions, " +
+	"and move the routes to it: see docs/guides/undo.md#too-few-partitions"

@@ -97,6 +97,11 @@ func (c *Config) TopicOf(s metadata.StreamConfig) string {
 	return kafkasink.TopicName(cmp.Or(s.Topic, c.Uplink.Kafka.Topic), c.Gateway.Site, s.Name)
 }
 
+// IsRouted reports whether a route leads to a stream.
+func (c *Config) IsRouted(stream string) bool {
+	return slices.ContainsFunc(c.MQTT.Routes, func(r record.Route) bool { return r.Stream == stream })
+}
+
 // DrainedStreamOf returns the stream through which messages to an MQTT topic go upstream, or "" if they don't.
 func (c *Config) DrainedStreamOf(topic string) string {
 	i := slices.IndexFunc(c.MQTT.Routes, func(r record.Route) bool { return packet.Match(r.Filter, topic) })

@@ -309,6 +309,15 @@ var examples = []struct {
 		s.p.Target, s.p.Times = "mqtt/0", status.TimestampPolicy{MaxAge: 7 * 24 * time.Hour, Setting: "retention.ms"}
 		s.Restamped = status.RestampedCounts{Records: 40, Streams: map[string]int64{"mqtt": 40}}
 	}},
+	{"a replaced cluster", standalone, func(s state) {
+		s.Uplink.LeftBehind = []status.LeftBehind{{Partition: "mqtt/0", To: 5000, Stored: 700, Unplanned: true}}
+	}},
+	{"a replaced cluster, after retention", standalone, func(s state) {
+		s.Uplink.LeftBehind = []status.LeftBehind{{Partition: "mqtt/0", To: 5000, Unplanned: true}}
+	}},
+	{"a switch to another cluster", standalone, func(s state) {
+		s.Uplink.LeftBehind = []status.LeftBehind{{Partition: "mqtt/0", To: 5000, Stored: 700}}
+	}},
 	{"no time", standalone, func(s state) { s.Gateway.Clock = "unset" }},
 	{"no NTP", standalone, func(s state) { s.Gateway.Clock = "unsynced" }},
 	{"a fast clock", onlyG1, func(s state) { s.Uplink.ClockAheadSeconds = 7200 }},

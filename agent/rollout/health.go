@@ -75,11 +75,11 @@ func (g *Gateway) Observe(ctx context.Context) Flow {
 
 // checkTopics is the part of the health check that can run before the rollout. It returns an error if a topic
 // that recently went upstream would stay on site under next. A running site's counters cannot reveal that
-// while other topics are still flowing. It also returns one for an unusable Kafka topic, because a rollback would
+// while other topics are still flowing. It also returns one for an unsuitable Kafka topic, because a rollback would
 // not undo what was stored for that topic.
 func (g *Gateway) checkTopics(ctx context.Context, next *config.Config) error {
 	if err := g.Preview.CheckNewTopics(ctx, next); err != nil {
-		return fault.Conflict.Errorf("%w. Check the spelling. To store its records until the topic is ready, add --force", err)
+		return fault.Conflict.Wrap(err)
 	}
 	var lost []string
 	for topic, stream := range g.Preview.RecentTopics(ctx) {

@@ -436,7 +436,7 @@ func (s *SiteConfig) check(d *configdata.Document) error {
 		if partitions, set := options["partitions"].(int64); set && partitions != int64(was.Partitions) {
 			i := slices.IndexFunc(next.Streams, func(c metadata.StreamConfig) bool { return c.Name == name })
 			return configdata.Errors{{File: config.SiteConfigName, Key: fmt.Sprintf("stream[%d].partitions", i),
-				Problem: fmt.Sprintf("is %d, but the stream %q has %d: %s", partitions, name, was.Partitions, config.ErrPartitionsFixed), Hint: "declare a new stream, and route the topics to it"}}
+				Problem: fmt.Sprintf("is %d, but the stream %q has %d: %s", partitions, name, was.Partitions, config.ErrPartitionsFixed), Hint: config.MorePartitionsHint}}
 		}
 		c, _ := next.Stream(name)
 		if _, isOwn := s.gateway.Config.Stream(name); !isOwn {

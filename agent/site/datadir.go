@@ -16,6 +16,8 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/host/process"
 	"cistern/gossip"
+	"cistern/gossip/base/fault"
+	"cistern/gossip/base/human"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
@@ -76,21 +78,34 @@ func (o *logOwner) save(state *segstore.State) error {
 }
 
 // PrepareStandalone prepares the journal for a standalone gateway. It stores the configured streams, whose options
-// replace the stored ones.
+// replace the stored ones. It returns [config.ErrPartitionsFixed] if a stream that has had records would gain partitions.
 func (d *Dir) PrepareStandalone() error {
 	if err := d.claimLogsStandalone(); err != nil {
 		return err
 	}
 	for _, s := range d.Config.Streams {
-		s.FirstTarget = d.Config.FirstTarget(&s)
-		if known, ok := d.Store.Stream(s.Name); ok {
+		known, isKnown := d.Store.Stream(s.Name)
+		isLarger := s.Partitions > known.Partitions // also if it is new
+		if isKnown && isLarger && d.hasHadRecords(s.Name) {
+			err := fmt.Errorf("stream %q has %s: %w", s.Name, human.Plural(known.Partitions, "partition"), config.ErrPartitionsFixed)
+			return fault.WithHint(err, config.MorePartitionsHint)
+		}
+		if isKnown {
 			s = s.Replacing(known)
+		}
+		if isLarger {
+			s.FirstTarget = d.Config.FirstTarget(&s)
 		}
 		if err := d.Store.PutStream(s); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// hasHadRecords reports whether any partition of a stream has ever had a record.
+func (d *Dir) hasHadRecords(stream string) bool {
+	return slices.ContainsFunc(d.Store.Logs(), func(log *segstore.Log) bool { return log.Partition().Stream == stream && log.EndOffset() > 0 })
 }
 
 // claimLogsStandalone makes a standalone gateway the owner of the logs. It orphans the logs of a previous site.

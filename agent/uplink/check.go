@@ -1,7 +1,9 @@
 package uplink
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"path/filepath"
@@ -17,8 +19,8 @@ import (
 	"cistern/bridge/drain/mqttsink"
 	"cistern/bridge/drain/preflight"
 	"cistern/bridge/netutil/dialer"
-	"cistern/bridge/record"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
 )
 
 // forCheck returns an Upstream without a gateway. All it can do is create a sink.
@@ -27,7 +29,7 @@ func forCheck(c *config.Config) *Upstream {
 	return &Upstream{config: c, cfg: Config{InstanceID: instanceID, Credentials: new(certs.CredentialSet)}, log: slog.New(slog.DiscardHandler)}
 }
 
-func (u *Upstream) isCheck() bool { return u.store == nil }
+func (u *Upstream) isCheck() bool { return u.site == nil }
 
 // Check returns an error if the uplink's templates, certificates or password files can't be used.
 func Check(c *config.Config) error {
@@ -37,9 +39,10 @@ func Check(c *config.Config) error {
 
 // Try connects to the upstream in c, which must configure one, and reports whether it provides what the config needs;
 // see package preflight. It returns the same errors as Check. It needs a working uplink, so starting or reconfiguring a
-// gateway must never depend on it.
-func Try(ctx context.Context, c *config.Config) (preflight.Report, error) {
+// gateway must never depend on it. store tells where the gateway has sent records so far. It is only read, and may be nil.
+func Try(ctx context.Context, c *config.Config, store *segstore.Store) (preflight.Report, error) {
 	o := forCheck(c)
+	o.store = store
 	sink, err := o.newSink()
 	if err != nil {
 		return preflight.Report{}, err
@@ -82,7 +85,7 @@ func withBBR(r preflight.Report) preflight.Report {
 // newTopicsTimeout limits CheckNewTopics, so that a slow uplink does not prevent a change.
 const newTopicsTimeout = 10 * time.Second
 
-// CheckNewTopics returns an error if the config next starts to use a Kafka topic that is known to be unusable;
+// CheckNewTopics returns an error if the config next starts to use a Kafka topic that is known to be unsuitable;
 // see [kafkasink.Sink.CheckTopic]. It asks over the running uplink, so it knows nothing if next changes the brokers
 // or the credentials.
 func (u *Upstream) CheckNewTopics(ctx context.Context, next *config.Config) error {
@@ -97,14 +100,16 @@ func (u *Upstream) CheckNewTopics(ctx context.Context, next *config.Config) erro
 	for _, s := range next.Streams {
 		was, declared := u.config.Stream(s.Name)
 		topic := next.TopicOf(s)
-		routesHere := func(r record.Route) bool { return r.Stream == s.Name }
-		newlyRouted := slices.ContainsFunc(next.MQTT.Routes, routesHere) && !slices.ContainsFunc(u.config.MQTT.Routes, routesHere)
+		newlyRouted := next.IsRouted(s.Name) && !u.config.IsRouted(s.Name)
 		isNew := !declared || topic != u.config.TopicOf(was) || newlyRouted
 		if topic == "" || !isNew {
 			continue
 		}
-		if err := sink.CheckTopic(ctx, topic, s.Partitions, then.CreateTopics); err != nil {
-			return fmt.Errorf("stream %q could not be drained: %w", s.Name, err)
+		switch err := sink.CheckTopic(ctx, s, cmp.Or(s.Topic, then.Topic), then.CreateTopics); {
+		case errors.Is(err, kafkasink.ErrMisplacesKeys):
+			return fmt.Errorf("%w. If no consumer joins by key, add --force", err)
+		case err != nil:
+			return fmt.Errorf("stream %q could not be drained: %w. Check the spelling. To store its records until the topic is ready, add --force", s.Name, err)
 		}
 	}
 	return nil

@@ -22,7 +22,7 @@ func (u *Upstream) deletedDeadLetters() int64 {
 }
 
 // delivery describes all logs on this gateway's disk, including those that others drain. Reports are sent at
-// different times, so a partition that changes hands could otherwise be in none of them.
+// different times, so a partition that changes hands could otherwise be in none of them. It also sets d.Uplink.LeftBehind.
 func (u *Upstream) delivery(d *api.Document, now time.Time) api.Delivery {
 	out := api.Delivery{HasDeadLetters: d.DLQ != nil, DeletedDeadLetters: u.deletedDeadLetters()}
 	out.Members = len(u.site.SharedImage().Members)
@@ -43,6 +43,10 @@ func (u *Upstream) delivery(d *api.Document, now time.Time) api.Delivery {
 		l, ok := u.ledger(log, d.Uplink.ClusterID)
 		if !ok || (!isDrained && len(l.Destinations) == 0) {
 			continue
+		}
+		if l.LeftBehind.To > 0 && u.canSettle(log) {
+			d.Uplink.LeftBehind = append(d.Uplink.LeftBehind, l.LeftBehind)
+			out.LacksEarlier = out.LacksEarlier || l.LeftBehind.Unplanned
 		}
 		if !isDrained {
 			keepRestOnSite(&l, log.HighWatermark())
@@ -92,13 +96,15 @@ func (u *Upstream) ledger(log *segstore.Log, cluster string) (status.Ledger, boo
 		drained, isDrainer = u.Drain.Cursor(p)
 	}
 	var checkpoint []byte
+	var present drain.Cluster // the drainer may have noticed a new one first
 	if isDrainer {
+		present = drain.Cluster{ID: cluster, Address: u.clusterAddress()}
 		checkpoint = u.Cursors.Get(drain.StateKey(p))
 	} else {
 		checkpoint = u.store.State().Get(drain.StateKey(p)) // see SaveCursors
 		drained, _ = drain.DrainedOffset(checkpoint, log)   // drain.Ledger fails likewise
 	}
-	l, ok := drain.Ledger(checkpoint, log, max(0, drained))
+	l, ok := drain.Ledger(checkpoint, log, max(0, drained), present)
 	l.Orphaned = metadata.IsOrphan(p.Stream)
 	l.Stale = !isDrainer && log.Released() > l.Drained
 	l.Last = u.timeBefore(log, l.Drained)

@@ -40,7 +40,7 @@ func (u *Upstream) Replay(ctx context.Context, r api.ReplayRequest, report func(
 		return err
 	}
 	var exact record.LogRange
-	if r.Records != "" {
+	if r.Records != "" && r.Records != api.PreviousCluster {
 		var err error
 		if exact, err = record.ParseLogRange(r.Records); err != nil {
 			return fault.Invalid.Wrap(err)
@@ -65,6 +65,8 @@ func (u *Upstream) Replay(ctx context.Context, r api.ReplayRequest, report func(
 			human.Count(p.Records+p.Backlog), human.Plural(exact.To-exact.From, "record")))
 	case !empty || ctx.Err() != nil:
 		return ctx.Err()
+	case r.Records == api.PreviousCluster:
+		return fault.NotFound.Errorf("no stored record went to a previous cluster, or they were already replayed or dismissed")
 	case p.Undated > 0:
 		return fault.NotFound.Errorf("no stored record is in that range: %s. Only --since beginning includes the %s from before the clock was set",
 			plan.describe(), human.Plural(p.Undated, "record"))
@@ -281,12 +283,15 @@ func (u *Upstream) replayLocal(ctx context.Context, r api.ReplayRequest, report 
 		Sink: linkedSink{u.sink, u}, Limiter: u.limiter, Envelope: u.config.Uplink.Envelope,
 		Paused: func(p metadata.PartitionID) bool { return drain.IsPaused(u.Cursors.Get(drain.StateKey(p))) },
 	}
+	left, cluster := u.leftBehind()
 	for _, p := range r.Partitions {
 		source, err := u.replaySource(p)
 		if err != nil {
 			return err
 		}
-		if exact, err := record.ParseLogRange(r.Records); err == nil { // otherwise it is empty
+		if r.Records == api.PreviousCluster {
+			source.Begin, source.End = left[p].From, left[p].To
+		} else if exact, err := record.ParseLogRange(r.Records); err == nil { // otherwise it is empty
 			source.Limit(exact)
 		}
 		c.Sources = append(c.Sources, source)
@@ -304,10 +309,13 @@ func (u *Upstream) replayLocal(ctx context.Context, r api.ReplayRequest, report 
 	watching.Wait()
 	if p := running.Progress(); err != nil || len(p.Problems) > 0 {
 		u.log.Warn("replay is incomplete", "id", r.ID, "records", p.Records, "sent", p.Sent, "problems", p.Problems, "error", err)
-	} else {
-		u.log.Info("replay is complete", "id", r.ID, "records", p.Records)
+		return err
 	}
-	return err
+	u.log.Info("replay is complete", "id", r.ID, "records", running.Progress().Records)
+	if err := u.settleReplayed(&c, left, cluster); err != nil { // failing would have the operator send them once more
+		u.log.Warn("the warning about the replayed records stays until it is dismissed", "id", r.ID, "error", err)
+	}
+	return nil
 }
 
 // awaitTakeover returns an error once this gateway's uplink has stayed down and another gateway has taken

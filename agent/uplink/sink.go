@@ -51,6 +51,7 @@ func (u *Upstream) kafkaConfig() (kafkasink.Config, error) {
 	return kafkasink.Config{
 		Client: client, Site: u.config.Gateway.Site, Instance: u.cfg.InstanceID, Topic: k.Topic, StreamTopic: u.streamTopic, Mode: mode,
 		CreateTopics: k.CreateTopics, Partitions: u.topicPartitions, TargetOf: u.targetFor, State: state,
+		Routed: u.routedStreams, Checkpoints: u.checkpoints,
 		Logger:       u.log,
 		RequestBytes: metadata.MaxBatchBytes, // some services close the connection after a request of 1 MiB
 	}, err
@@ -97,13 +98,48 @@ func (u *Upstream) topicPartitions(stream string) int32 {
 	return n
 }
 
+// routedStreams implements kafkasink.Config.Routed.
+func (u *Upstream) routedStreams() (routed []metadata.StreamConfig) {
+	for _, c := range u.config.Streams {
+		if !c.Drains() || !u.config.IsRouted(c.Name) {
+			continue
+		}
+		if !u.isCheck() { // the site's count holds, whatever the local config says
+			c.Partitions = cmp.Or(u.stream(c.Name).Partitions, c.Partitions)
+		}
+		routed = append(routed, c)
+	}
+	return routed
+}
+
+// checkpoints implements kafkasink.Config.Checkpoints. A check knows only those of the logs on this disk.
+func (u *Upstream) checkpoints() map[metadata.PartitionID][]byte {
+	all := map[metadata.PartitionID][]byte{}
+	if u.store == nil {
+		return all
+	}
+	for _, log := range u.store.Logs() {
+		all[log.Partition()] = u.store.State().Get(drain.StateKey(log.Partition()))
+	}
+	if u.isCheck() {
+		return all
+	}
+	for p := range u.site.Image().Drains {
+		all[p] = u.Cursors.Get(drain.StateKey(p))
+	}
+	return all
+}
+
 // targetFor returns a partition's number upstream; see metadata.FirstTarget. The number stays the same for
 // orphaned streams and for copies of a disk.
 func (u *Upstream) targetFor(p metadata.PartitionID) int64 {
 	if metadata.IsRetry(p.Stream) {
 		p.Stream = metadata.Origin(p.Stream)
 	}
-	c, _ := u.store.Stream(p.Stream)
+	var c metadata.StreamConfig
+	if u.store != nil {
+		c, _ = u.store.Stream(p.Stream)
+	}
 	return c.FirstTarget + int64(p.Partition)
 }
 

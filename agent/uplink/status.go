@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -29,8 +30,8 @@ func (u *Upstream) Describe(d *api.Document) {
 	})
 }
 
-// Dismiss dismisses the losses of the dead-letter queue.
-func (u *Upstream) Dismiss() error { return u.dlq.dismissLosses() }
+// Dismiss dismisses the losses of the dead-letter queue, and the records that went to a previous cluster.
+func (u *Upstream) Dismiss() error { return errors.Join(u.dlq.dismissLosses(), u.dismissLeftBehind()) }
 
 // UplinkState returns the uplink's state, as in status.Uplink.State.
 func (u *Upstream) UplinkState() string {

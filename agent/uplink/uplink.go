@@ -294,6 +294,7 @@ func (u *Upstream) drainConfig() drain.Config {
 		CutOff: u.Cursors.IsCutOff, AwaitsOlder: u.Orphans.AwaitsOlder, IsStalled: u.Orphans.IsStalled, Repairer: u.cfg.Replicas.Repairer(),
 		LaneFor:              func(stream string) string { return u.stream(metadata.Origin(stream)).Lane },
 		IsUndeclared:         u.Retirer.IsUndeclaredHere,
+		Address:              u.clusterAddress(),
 		OnRestamped:          u.addRestamped,
 		CodecFor:             u.codecFor,
 		OnPossibleDuplicates: u.addPossibleDuplicates,

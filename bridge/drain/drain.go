@@ -38,6 +38,9 @@ type Config struct {
 	// IsUndeclared reports whether a stream has been removed from the config. Its backlog is still sent, but
 	// without one its flows don't contact the upstream. It may be nil.
 	IsUndeclared func(stream string) bool
+	// Address is a hash of the Kafka cluster's configured address, or 0. It tells a cluster that was replaced from a
+	// switch to another one.
+	Address uint32
 
 	Repairer    Repairer // nil if there are no other replicas, in which case records lost on disk become gaps
 	BufferBytes int      // limit on the total size of all read buffers; 0 means DefaultBufferBytes

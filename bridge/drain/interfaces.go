@@ -246,4 +246,6 @@ type Traits struct {
 	// Unnumbered is true if the upstream has no sequence numbers, so that they can be reused immediately. Its records
 	// always get their IDs, because it does not deduplicate them.
 	Unnumbered bool
+	// CreatedTopic is true if the sink has created the target's topic.
+	CreatedTopic bool
 }

@@ -16,14 +16,17 @@ const (
 	maxBranches     = 4
 )
 
-// ledger is the stored part of a [status.Ledger]. It influences what is sent only through partition.areDeadLettered. Its
-// slices are never modified in place, so copies can share them.
+// ledger is the stored part of a [status.Ledger]. It influences what is sent only through partition.areDeadLettered and
+// LastTarget. Its slices are never modified in place, so copies can share them.
 type ledger struct {
 	Destinations []status.Destination `msgpack:"to,omitempty"`
 	Omissions    []status.Omission    `msgpack:"omitted,omitempty"`
 	// Passed is the highest offset that the partition's cursor has had. If records below it have expired when they
 	// are to be resent, the upstream has lost them, and the site has not dropped them.
 	Passed int64 `msgpack:"passed,omitempty"`
+	// CreatedTopic is the ID of the last topic that a drainer of this partition has created, or nil.
+	CreatedTopic *[16]byte      `msgpack:"created,omitempty"`
+	Clusters     clusterHistory `msgpack:"clusters,omitempty"`
 }
 
 // omit records that none of the offsets [from, to) is sent.
@@ -144,13 +147,17 @@ func (f *flow) noteDestination(traits Traits, before Cursor) {
 		d.From = f.cursor.Position // another copy of the log may have sent the records before it to the previous cluster
 	}
 	f.mu.Lock()
+	isNewCluster := f.ledger.enter(Cluster{ID: target.Cluster, Address: f.d.cfg.Address})
 	hasChanged := f.ledger.use(d, f.cursor.Position, logEnd)
+	if traits.CreatedTopic {
+		f.ledger.CreatedTopic = &target.TopicID
+	}
 	f.mu.Unlock()
 	if !hasChanged {
 		return
 	}
 	f.durable = identity{} // so that it is stored before the next batch
-	if f.cursor.Position > before.Position {
+	if isNewCluster || f.cursor.Position > before.Position {
 		f.saveLazily() // there may be no next batch
 	}
 }
@@ -180,10 +187,17 @@ func (f *flow) noteMasked(end int64) {
 	f.ledger.omitMasked(f.asRange(), end)
 }
 
+// LastTarget returns where a partition's records went last according to an encoded checkpoint, or zero if that is
+// unknown. createdTopic is the ID of the last topic that one of its drainers has created, or nil.
+func LastTarget(stored []byte) (last Target, createdTopic *[16]byte) {
+	r, _ := decodeCheckpoint(stored) // the drain reports a checkpoint that it can't read
+	return append(r.Older, r.Live)[0].Target, r.Ledger.CreatedTopic
+}
+
 // Ledger returns the ledger of a log according to an encoded checkpoint, without Orphaned, Last and Stale. drained
-// is the result of [DrainedOffset], or of an earlier call to [Drainer.Cursor]. Ledger returns false if the checkpoint
-// can't be decoded, or no producer session has started.
-func Ledger(stored []byte, log Log, drained int64) (status.Ledger, bool) {
+// is the result of [DrainedOffset], or of an earlier call to [Drainer.Cursor]. If present has no ID, the cluster of the
+// last attempt counts. Ledger returns false if the checkpoint can't be decoded, or no producer session has started.
+func Ledger(stored []byte, log Log, drained int64, present Cluster) (status.Ledger, bool) {
 	r, err := decodeCheckpoint(stored)
 	if err != nil || len(r.Seeds.All) == 0 {
 		return status.Ledger{}, false
@@ -192,7 +206,7 @@ func Ledger(stored []byte, log Log, drained int64) (status.Ledger, bool) {
 		r.Ledger.omitMasked(f, min(max(f.Position, drained), f.Mask.To))
 	}
 	l := status.Ledger{Log: record.LogName(log.Partition(), r.Seeds.Log), Drained: drained,
-		Destinations: r.Ledger.Destinations, Omissions: r.Ledger.Omissions}
+		Destinations: r.Ledger.Destinations, Omissions: r.Ledger.Omissions, LeftBehind: r.Ledger.leftBehind(present, log, drained)}
 	epoch, end := log.EndOffsetForEpoch(math.MaxInt32)
 	for epoch >= max(0, r.Seeds.All[0].Since) && len(l.Branches) < maxBranches { // earlier ones may have been sent under other names
 		previous, previousEnd := log.EndOffsetForEpoch(epoch - 1)

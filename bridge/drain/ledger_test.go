@@ -85,7 +85,7 @@ func TestSeedsOfStandaloneGateway(t *testing.T) {
 	}
 	log.epoch++
 	start(&r)
-	if l, _ := Ledger(r.encode(), log.view(-1), 2); len(l.Branches) != 1 || l.Branches[0].From != 1 {
+	if l, _ := Ledger(r.encode(), log.view(-1), 2, Cluster{}); len(l.Branches) != 1 || l.Branches[0].From != 1 {
 		t.Errorf("got the branches %+v, want only the second, since the first has lost its seed", l.Branches)
 	}
 	log.commit()

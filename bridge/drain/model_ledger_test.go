@@ -51,7 +51,7 @@ func (s *simulation) checkLedger(seen map[recordID]int) error {
 	if stored == nil {
 		stored = s.siteState.durable
 	}
-	l, _ := Ledger(stored, s.log.view(-1), s.log.hw)
+	l, _ := Ledger(stored, s.log.view(-1), s.log.hw, Cluster{})
 	left := slices.Clone(l.Omissions)
 	slices.SortFunc(left, func(a, b status.Omission) int { return int(a.To - b.To) })
 	for offset := s.siteState.first; offset < s.log.hw; offset++ {

@@ -14,6 +14,8 @@ type Ledger struct {
 	Branches     []Branch      `json:"branches,omitempty"`     // the last few below Drained, newest first
 	Destinations []Destination `json:"destinations,omitempty"` // the last few, oldest first; they may overlap
 	Omissions    []Omission    `json:"omissions,omitempty"`
+
+	LeftBehind LeftBehind `json:"-"` // zero if there is none; see Uplink.LeftBehind
 }
 
 // Branch is the drained part of a leader epoch. The oldest branch of a Ledger may have started before From.
@@ -62,3 +64,14 @@ const (
 	OmittedDeadLettered OmissionReason = "dead-lettered" // a retry may have sent them since
 	OmittedID           OmissionReason = "without-id"    // sent, but too large to take the header
 )
+
+// LeftBehind is the range of a log that was drained to earlier Kafka clusters. The present one lacks these records,
+// unless somebody has copied them.
+type LeftBehind struct {
+	Partition string `json:"partition"` // such as "mqtt/0"
+	From      int64  `json:"from"`
+	To        int64  `json:"to"`
+	Stored    int64  `json:"stored"` // the number of them that retention has not deleted yet
+	// Unplanned means that a cluster was replaced although the config kept its address.
+	Unplanned bool `json:"unplanned,omitempty"`
+}

@@ -37,6 +37,11 @@ type Uplink struct {
 	Fallbacks []Fallback `json:"fallbacks,omitempty"`
 	// Created lists the topics that this process has created.
 	Created []string `json:"topics_created,omitempty"`
+	// Misplaced has a sentence for each stream whose keys are not in the partitions that Kafka's producers choose.
+	Misplaced []string `json:"misplaced_keys,omitempty"`
+	// LeftBehind lists what earlier clusters have received, until an operator replays or dismisses it. It is set by
+	// the agent.
+	LeftBehind []LeftBehind `json:"left_behind,omitempty"`
 
 	// RoundTripSeconds is the latency of a small request, including any proxy, or 0 if unknown. It is set by
 	// the agent.

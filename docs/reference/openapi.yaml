@@ -483,6 +483,9 @@ components:
           type: string
         has_dead_letters:
           type: boolean
+        lacks_earlier:
+          description: '`lacks_earlier` means that the cluster was replaced unexpectedly, and lacks records; see status.LeftBehind.'
+          type: boolean
         logs:
           description: of all logs that have ever had a record
           items:
@@ -1662,7 +1665,7 @@ components:
             $ref: '#/components/schemas/metadata.PartitionID'
           type: array
         records:
-          description: only these offsets of one log, as LOG:FIRST-LAST; see `cistern verify`
+          description: only these offsets of one log, as LOG:FIRST-LAST; see `cistern verify`. Or `"previous-cluster"`
           type: string
         since:
           description: 'the earliest timestamp; zero: all that are stored'
@@ -3941,6 +3944,31 @@ components:
         - log
         - drained
       type: object
+    status.LeftBehind:
+      description: LeftBehind is the range of a log that was drained to earlier Kafka clusters. The present one lacks these records, unless somebody has copied them.
+      properties:
+        from:
+          format: int64
+          type: integer
+        partition:
+          description: such as "mqtt/0"
+          type: string
+        stored:
+          description: the number of them that retention has not deleted yet
+          format: int64
+          type: integer
+        to:
+          format: int64
+          type: integer
+        unplanned:
+          description: '`unplanned` means that a cluster was replaced although the config kept its address.'
+          type: boolean
+      required:
+        - partition
+        - from
+        - to
+        - stored
+      type: object
     status.OffsetRange:
       description: OffsetRange is the half-open offset range [`from`, `to`).
       properties:
@@ -4211,6 +4239,16 @@ components:
         kind:
           description: kafka or mqtt; set by the agent
           type: string
+        left_behind:
+          description: '`left_behind` lists what earlier clusters have received, until an operator replays or dismisses it. It is set by the agent.'
+          items:
+            $ref: '#/components/schemas/status.LeftBehind'
+          type: array
+        misplaced_keys:
+          description: '`misplaced_keys` has a sentence for each stream whose keys are not in the partitions that Kafka''s producers choose.'
+          items:
+            type: string
+          type: array
         mode:
           description: '`mode` is the method that the sink uses to prevent duplicates, and `mode_reason` is why it was chosen. Both are empty if the sink has only one method or has not chosen yet.'
           type: string

@@ -55,11 +55,38 @@ func (c *check) checkUplink() {
 	c.when(u.TooOld != "", api.UpstreamAdvice, "Upgrade to Kafka 2.8 or later if you can, because %s.", u.TooOld)
 	c.when(len(u.Fallbacks) > 0, api.UpstreamAdvice, "It lacks features, as is usual with hosted services. `cistern drain` explains the fallbacks: %s.", u.FallbackNames())
 	c.when(len(u.Created) > 0, api.UpstreamAdvice, "The gateway has created topics with unlimited retention: %s. Set retention.bytes before the brokers' disks fill up.", human.Names(u.Created))
+	for _, sentence := range u.Misplaced {
+		c.raise(api.UpstreamAdvice, "%s", sentence)
+	}
 	c.when(c.ReportError != "", api.UpstreamAdvice, "It rejects the gateway's reports, which `cistern fleet` and `cistern verify` need: %s.", c.ReportError)
 	c.when(c.SmallPackets, api.UpstreamAdvice, "The uplink drops large packets, so the gateway sends small ones. Lower the MTU of the modem's interface.")
 	if q := c.DLQ; q != nil {
 		c.when(q.Records > 0, api.DeadLettersQueued, "The dead-letter queue holds %s.", q)
 		c.when(q.Problem != "", api.DeadLettersQueued, "The dead-letter queue can't be opened: %s.", q.Problem)
+	}
+}
+
+// checkCluster covers the records that went to a previous Kafka cluster. An operator who has changed the address
+// expects that, and gets only a note.
+func (c *check) checkCluster() {
+	var total, stored int64
+	var ranges []string
+	unplanned := false
+	for _, b := range c.Uplink.LeftBehind {
+		total += b.To - b.From
+		stored += b.Stored
+		ranges = append(ranges, fmt.Sprintf("%s at offsets %d to %d", b.Partition, b.From, b.To-1))
+		unplanned = unplanned || b.Unplanned
+	}
+	const format = "Kafka has a new cluster ID, so it lacks up to %s that went to the previous cluster, unless they were copied. %s This concerns %s."
+	fix := fmt.Sprintf("To send the %s still stored, run `cistern drain replay --records %s`.", records(stored), api.PreviousCluster)
+	switch {
+	case unplanned && stored == 0:
+		c.raise(api.RecordsMaybeLost, format, records(total), "Retention has deleted them here.", human.Names(ranges))
+	case unplanned:
+		c.raise(api.RecordsMaybeLost, format, records(total), fix, human.Names(ranges))
+	case stored > 0:
+		c.raise(api.UpstreamAdvice, format, records(total), fix, human.Names(ranges))
 	}
 }
 

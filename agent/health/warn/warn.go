@@ -28,6 +28,7 @@ func (c *check) checkAll() {
 	c.checkIncidents()
 	c.checkBoard()
 	c.checkUplink()
+	c.checkCluster()
 	c.checkDrain()
 	c.checkPacing()
 	c.checkGrowth()

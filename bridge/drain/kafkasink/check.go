@@ -42,6 +42,7 @@ func (s *Sink) Check(ctx context.Context, needs Needs) preflight.Report {
 	if cluster == nil {
 		return preflight.Report{Findings: findings, Guarantee: preflight.Unreachable}
 	}
+	c.cluster = cluster.ID
 	brokers := c.checkBrokers(ctx, cluster)
 	findings = append(findings, brokers...)
 	c.blocked = preflight.Worst(brokers) == preflight.Failed
@@ -66,6 +67,7 @@ type checker struct {
 	needs  Needs
 	probes map[string]*probe // by address
 
+	cluster    string   // its ID
 	advertised []string // the brokers' addresses
 
 	client   *kafka.Client

@@ -77,7 +77,7 @@ func (c *checker) topicChecks() (all []*topicCheck) {
 	cfg := &c.sink.cfg
 	for _, stream := range c.needs.Streams {
 		t := &topicCheck{checker: c, needs: []permission{mayWrite}, hasRecords: true}
-		t.topic, t.command = c.sink.newTopic(c.sink.streamTopic(stream), cfg.Partitions(stream))
+		t.topic, t.command = c.sink.newTopic(c.sink.streamTopic(stream), c.sink.template(stream), stream, cfg.Partitions(stream))
 		if c.choice.mode == ModeSequence {
 			t.needs = append(t.needs, mayRead)
 		}
@@ -210,8 +210,8 @@ func (t *topicCheck) tryRead(ctx context.Context, leader int32) error {
 // checkCreate checks whether the gateway could create the missing topic, and with what config.
 func (t *topicCheck) checkCreate(ctx context.Context) {
 	manualCmd := t.command + "`"
-	if !t.checker.sink.cfg.CreateTopics {
-		t.block("does not exist, and create_topics = false in [uplink.kafka]", manualCmd)
+	if problem := t.checker.sink.whyNotCreate(t.topic.Name, t.checker.sink.cfg.CreateTopics); problem != "" {
+		t.block("does not exist, and "+problem, manualCmd)
 		return
 	}
 	dryRun := t.topic
@@ -267,6 +267,7 @@ func (t *topicCheck) checkExisting(ctx context.Context, details *kafka.TopicDeta
 		layout += fmt.Sprintf(", min.insync.replicas %d", config.MinInSync)
 	}
 	t.add(preflight.OK, layout, "")
+	t.checkPlacements(details.Topic)
 	if details.Replicas == 1 {
 		t.caveats = append(t.caveats, "With one replica, delivered records are only as safe as that broker's disk.")
 	}
@@ -284,6 +285,20 @@ func (t *topicCheck) checkExisting(ctx context.Context, details *kafka.TopicDeta
 	default:
 		t.add(preflight.Unknown, "its size limit and retention: "+human.OneLine(err.Error()), "")
 		t.restamped = append(t.restamped, assumedTooOld)
+	}
+}
+
+// checkPlacements checks where the streams of an existing topic put their keys.
+func (t *topicCheck) checkPlacements(topic kafka.Topic) {
+	for _, p := range t.checker.sink.placements(t.checker.cluster, topic) {
+		switch {
+		case p.needsLargerTopic():
+			problem, fix := t.checker.sink.explainTooSmall(p)
+			t.add(preflight.Failed, problem, fix)
+		case p.misplaces:
+			problem, fix := p.explain()
+			t.add(preflight.Warning, problem, fix)
+		}
 	}
 }
 

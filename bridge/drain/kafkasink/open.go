@@ -25,7 +25,7 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 	if err != nil {
 		return nil, err
 	}
-	to := s.target(p, c, cluster, topic)
+	to := s.target(p, c.Target, cluster.ID, topic)
 	at := topic.Partitions[to.Partition]
 	if at.Err != nil || at.Leader < 0 {
 		s.topics.setStale(name)
@@ -106,13 +106,13 @@ func (s *Sink) readerFor(ctx context.Context, previous drain.Target) (drain.Read
 	return upstreamPartition{sink: s, leader: at.Leader, to: previous}, nil
 }
 
-// target returns the upstream target of p. The target does not change as long as the topic still has that
+// target returns the upstream target of p, given its last one. It does not change as long as the topic still has that
 // partition, so records with the same key stay together when partitions are added to the topic.
-func (s *Sink) target(p metadata.PartitionID, c *drain.Cursor, cluster *kafka.Cluster, topic kafka.Topic) drain.Target {
+func (s *Sink) target(p metadata.PartitionID, last drain.Target, cluster string, topic kafka.Topic) drain.Target {
 	count := int32(len(topic.Partitions))
-	to := drain.Target{Cluster: cluster.ID, Topic: topic.Name, TopicID: topic.ID}
-	if !c.Target.IsDifferentTopic(to) && c.Target.Partition < count {
-		to.Partition = c.Target.Partition
+	to := drain.Target{Cluster: cluster, Topic: topic.Name, TopicID: topic.ID}
+	if !last.IsDifferentTopic(to) && last.Partition < count {
+		to.Partition = last.Partition
 		return to
 	}
 	number := int64(p.Partition)

@@ -280,7 +280,6 @@ func TestDuplicateResponseToOverlappingBatch(t *testing.T) {
 func TestTargetPartition(t *testing.T) {
 	p := metadata.PartitionID{Stream: "s", Partition: 5}
 	topic := func(n int) kafka.Topic { return kafka.Topic{Name: "t", Partitions: make([]kafka.TopicPartition, n)} }
-	cluster := &kafka.Cluster{ID: "c"}
 	for name, test := range map[string]struct {
 		targetOf     func(metadata.PartitionID) int64
 		first        int32 // target in a new topic with 3 partitions
@@ -293,16 +292,16 @@ func TestTargetPartition(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := &Sink{cfg: Config{TargetOf: test.targetOf}}
 			c := drain.NewCursor(0)
-			if to := s.target(p, &c, cluster, topic(3)); to.Partition != test.first {
+			if to := s.target(p, c.Target, "c", topic(3)); to.Partition != test.first {
 				t.Errorf("first target: got %d, want %d", to.Partition, test.first)
 			}
 			c.BeginAssigned(time.Now(), drain.Target{Cluster: "c", Topic: "t", Partition: 2}, 1, 0, 0)
 			for n, want := range map[int]int32{3: 2, 4: 2, 8: 2, 2: test.fewer} {
-				if to := s.target(p, &c, cluster, topic(n)); to.Partition != want {
+				if to := s.target(p, c.Target, "c", topic(n)); to.Partition != want {
 					t.Errorf("target with %d partitions: got %d, want %d", n, to.Partition, want)
 				}
 			}
-			if to := s.target(p, &c, &kafka.Cluster{ID: "other"}, topic(4)); to.Partition != test.otherCluster {
+			if to := s.target(p, c.Target, "other", topic(4)); to.Partition != test.otherCluster {
 				t.Errorf("target in another cluster: got %d, want %d", to.Partition, test.otherCluster)
 			}
 		})

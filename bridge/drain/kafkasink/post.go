@@ -112,7 +112,7 @@ func (s *Sink) openPosts(ctx context.Context, name string) (kafka.Topic, error) 
 	}
 	command := "`" + CreatePostsCommand(s.cfg.Client.Brokers[0], name)
 	if !s.cfg.CreateTopics {
-		return topic, notAllowedError(name, command)
+		return topic, notCreatedError(name, createTopicsOff, command)
 	}
 	err = s.CreateTopic(ctx, postsTopic(name))
 	if err := s.createError(name, command, err); err != nil {

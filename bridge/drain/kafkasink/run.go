@@ -43,7 +43,7 @@ func (s *Sink) Run(ctx context.Context) error {
 			s.uplink.SetState(status.UplinkConnecting, nil) // makes the drains look up their positions once it is up again
 		}
 		s.takeInterrupted() // the senders know better now
-		s.uplink.markUp(cluster)
+		s.uplink.markUp(cluster, s.misplaced(cluster))
 		if isNew {
 			s.closeConns()
 		}

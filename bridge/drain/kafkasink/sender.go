@@ -113,6 +113,7 @@ func (s *sender) Traits() drain.Traits {
 	t.Serial = s.isSerial()
 	t.PreferredBytes = s.broker.window.preferredBytes(s.isSerial())
 	t.Unnumbered = s.mode == ModeAtLeastOnce
+	t.CreatedTopic = s.sink.topics.hasCreated(s.to)
 	return t
 }
 

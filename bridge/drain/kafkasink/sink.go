@@ -41,15 +41,19 @@ type Config struct {
 	// StreamTopic returns a stream's own template, which overrides Topic, or "". It may be nil.
 	StreamTopic func(stream string) string
 
-	// CreateTopics allows the sink to create missing topics. They get the cluster's default number of
-	// partitions, but no fewer than Partitions returns (1 if Partitions is nil). If the cluster allows it,
-	// they keep records and their timestamps without a time limit.
+	// CreateTopics allows the sink to create missing topics. A topic of the site's own gets as many partitions as
+	// Partitions returns (1 if Partitions is nil). One that sites may share gets the cluster's default if that is
+	// higher. If the cluster allows it, they keep records and their timestamps without a time limit.
 	CreateTopics bool
 	Partitions   func(stream string) int32
 	// TargetOf maps a partition to a number. In a topic with n partitions, the target partition is that
 	// number mod n. It must return the same number on every gateway that may hold the partition's log. If
 	// nil, the partition's own number is used.
 	TargetOf func(p metadata.PartitionID) int64
+	// Routed returns the streams that receive messages from devices, and are drained. It may be nil.
+	Routed func() []metadata.StreamConfig
+	// Checkpoints returns the drain's encoded checkpoints, also for partitions that other gateways drain. It may be nil.
+	Checkpoints func() map[metadata.PartitionID][]byte
 	// State is gateway-local storage for what the sink has learned about topic retention, and for its leases. It may be nil.
 	State drain.State
 
@@ -100,6 +104,12 @@ func New(cfg Config) (*Sink, error) {
 	if cfg.Partitions == nil {
 		cfg.Partitions = func(string) int32 { return 1 }
 	}
+	if cfg.Routed == nil {
+		cfg.Routed = func() []metadata.StreamConfig { return nil }
+	}
+	if cfg.Checkpoints == nil {
+		cfg.Checkpoints = func() map[metadata.PartitionID][]byte { return nil }
+	}
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
@@ -145,9 +155,12 @@ func hasOwnTopic(stream string) bool {
 
 func isFixed(template string) bool { return !strings.Contains(template, "{stream}") }
 
+// template returns the template of a stream's topic.
+func (s *Sink) template(stream string) string { return cmp.Or(s.cfg.StreamTopic(stream), s.cfg.Topic) }
+
 // streamTopic returns the name of a stream's topic.
 func (s *Sink) streamTopic(stream string) string {
-	return TopicName(cmp.Or(s.cfg.StreamTopic(stream), s.cfg.Topic), s.cfg.Site, stream)
+	return TopicName(s.template(stream), s.cfg.Site, stream)
 }
 
 // topicOf returns the name of the topic for partition p. An orphaned log may come from another site, whose name

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka"
+	"cistern/gossip/metadata"
 )
 
 // createdTimeout is how long the sink waits for a new topic to appear in the metadata.
@@ -25,9 +27,9 @@ type topics struct {
 }
 
 type topicState struct {
-	stale    bool          // the metadata may be out of date, e.g. a partition may have a new leader
-	creating chan struct{} // semaphore, so that only one goroutine at a time creates the topic
-	created  bool          // this process created the topic
+	stale    bool           // the metadata may be out of date, e.g. a partition may have a new leader
+	creating chan struct{}  // semaphore, so that only one goroutine at a time creates the topic
+	created  *topicIdentity // of the topic that this process has created; nil if there is none
 	limits   topicLimits
 }
 
@@ -44,11 +46,19 @@ func (t *topics) created() (names []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(t.states)) {
-		if t.states[name].created {
+		if t.states[name].created != nil {
 			names = append(names, name)
 		}
 	}
 	return names
+}
+
+// hasCreated reports whether this process has created the topic of a target.
+func (t *topics) hasCreated(to drain.Target) bool {
+	state := t.state(to.Topic)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return state.created != nil && *state.created == topicIdentity{to.Cluster, to.TopicID}
 }
 
 // state returns the state of a topic. The first call registers the topic, so that Run requests its metadata.
@@ -146,43 +156,79 @@ func (s *Sink) create(ctx context.Context, state *topicState, name, stream strin
 	if cluster, up := s.uplink.Current(); up && cluster.Topics[name].HasLeaders() {
 		return cluster, nil // another partition has created it
 	}
-	topic, command := s.newTopic(name, s.cfg.Partitions(stream))
-	if !s.cfg.CreateTopics {
-		return nil, notAllowedError(name, command)
+	topic, command := s.newTopic(name, s.template(stream), stream, s.cfg.Partitions(stream))
+	if problem := s.whyNotCreate(name, s.cfg.CreateTopics); problem != "" {
+		return nil, notCreatedError(name, problem, command)
 	}
-	applied, err := s.client.CreateTopic(ctx, topic)
-	if err == nil {
-		s.topics.mu.Lock()
-		state.created = true
-		s.topics.mu.Unlock()
+	applied, createErr := s.client.CreateTopic(ctx, topic)
+	if createErr == nil {
 		s.cfg.Logger.Info("topic created upstream", "topic", name, "config", applied)
 	}
-	if err := s.createError(name, command, err); err != nil {
+	if err := s.createError(name, command, createErr); err != nil {
 		return nil, err
 	}
 	cluster, err := s.awaitTopic(ctx, name)
-	if err == nil {
-		s.applyCreatedConfig(state, name, topicIdentity{cluster.ID, cluster.Topics[name].ID}, applied)
+	if err != nil {
+		return nil, err
 	}
-	return cluster, err
+	id := topicIdentity{cluster.ID, cluster.Topics[name].ID}
+	if createErr == nil {
+		s.topics.mu.Lock()
+		state.created = &id
+		s.topics.mu.Unlock()
+	}
+	s.applyCreatedConfig(state, name, id, applied)
+	return cluster, nil
 }
 
-// CheckTopic returns an error if the cluster responds that a topic is off limits, or that it does not exist and
-// would not be created. It returns nil if that can't be determined, for example while the uplink is down.
-// mayCreate replaces Config.CreateTopics. It creates nothing.
-func (s *Sink) CheckTopic(ctx context.Context, name string, partitions int32, mayCreate bool) error {
-	if _, up := s.uplink.Current(); !up {
+const createTopicsOff = "create_topics = false in [uplink.kafka]"
+
+// whyNotCreate returns the reason why a missing topic must not be created, or "".
+//
+// Whoever deletes a topic of their own, or reinstalls its cluster, is usually about to create it again with particular
+// settings. The gateway would be first, and partitions that are added afterward would stay unused.
+func (s *Sink) whyNotCreate(name string, mayCreate bool) string {
+	if !mayCreate {
+		return createTopicsOff
+	}
+	var used, created [][16]byte
+	for _, checkpoint := range s.cfg.Checkpoints() {
+		last, createdTopic := drain.LastTarget(checkpoint)
+		if last.Topic == name {
+			used = append(used, last.TopicID)
+		}
+		if createdTopic != nil {
+			created = append(created, *createdTopic)
+		}
+	}
+	if slices.ContainsFunc(used, func(id [16]byte) bool { return !slices.Contains(created, id) }) {
+		return "the gateway does not recreate it, since this site had not created it"
+	}
+	return ""
+}
+
+// CheckTopic returns an error if the cluster responds that the topic of a stream is off limits, or that it does not
+// exist and would not be created. It returns [ErrMisplacesKeys] if its partition count does not suit the stream. It
+// returns nil if none of that can be determined, for example while the uplink is down. template is that of the topic,
+// and mayCreate replaces Config.CreateTopics. It creates nothing.
+func (s *Sink) CheckTopic(ctx context.Context, stream metadata.StreamConfig, template string, mayCreate bool) error {
+	cluster, up := s.uplink.Current()
+	if !up {
 		return nil
 	}
-	details, _ := s.client.DescribeTopic(ctx, name) // without a response, details.Err is nil
-	topic, command := s.newTopic(name, partitions)
+	name := TopicName(template, s.cfg.Site, stream.Name)
+	details, err := s.client.DescribeTopic(ctx, name) // without a response, details.Err is nil
+	topic, command := s.newTopic(name, template, stream.Name, stream.Partitions)
 	switch {
 	case errors.Is(details.Err, kerr.TopicAuthorizationFailed): // Kafka does not reveal whether it exists
 		return s.withHint(details.Err, requestInfo{topic: name})
+	case err == nil && details.Err == nil && len(details.Partitions) > 0:
+		return s.checkNewPlacement(s.place(stream, cluster.ID, details.Topic, s.cfg.Checkpoints()))
 	case !errors.Is(details.Err, kerr.UnknownTopicOrPartition):
 		return nil
-	case !mayCreate:
-		return notAllowedError(name, command)
+	}
+	if problem := s.whyNotCreate(name, mayCreate); problem != "" {
+		return notCreatedError(name, problem, command)
 	}
 	topic.DryRun = true
 	if _, err := s.client.CreateTopic(ctx, topic); isFinal(err) {
@@ -191,13 +237,16 @@ func (s *Sink) CheckTopic(ctx context.Context, name string, partitions int32, ma
 	return nil
 }
 
-// newTopic returns the topic to create for records, with at least the given number of partitions.
-// command creates it manually; the closing backquote is omitted.
-func (s *Sink) newTopic(name string, partitions int32) (topic kafka.NewTopic, command string) {
+// newTopic returns the topic to create for the records of a stream; see Config.CreateTopics. command creates it
+// manually; the closing backquote is omitted.
+func (s *Sink) newTopic(name, template, stream string, partitions int32) (topic kafka.NewTopic, command string) {
 	topic = kafka.NewTopic{Name: name, MinPartitions: partitions, Settings: recordSettings}
+	if hasOwnTopic(stream) || strings.Contains(template, "{site}") {
+		topic.Partitions = partitions // no other site would use more
+	}
 	command = s.expandHint("`kafka-topics"+serverFlag+"--create --topic {topic}", requestInfo{topic: name})
-	if topic.MinPartitions > 1 {
-		command += fmt.Sprintf(" --partitions %d", topic.MinPartitions)
+	if partitions > 1 || topic.Partitions > 0 {
+		command += fmt.Sprintf(" --partitions %d", partitions)
 	}
 	return topic, command + recordFlags()
 }
@@ -233,7 +282,7 @@ func explainCreate(name, command string, err error) (problem, fix string) {
 	return fmt.Sprintf("topic %q does not exist upstream, and this gateway can't create it (%s)", name, reason), command + "`"
 }
 
-// notAllowedError returns the error for a missing topic that the config does not allow the sink to create.
-func notAllowedError(name, command string) error {
-	return &drain.Error{Kind: drain.Denied, Err: fmt.Errorf("topic %q does not exist upstream, and create_topics = false in [uplink.kafka]: %s`", name, command)}
+// notCreatedError returns the error for a missing topic, given the result of whyNotCreate.
+func notCreatedError(name, problem, command string) error {
+	return &drain.Error{Kind: drain.Denied, Err: fmt.Errorf("topic %q does not exist upstream, and %s: %s`", name, problem, command)}
 }

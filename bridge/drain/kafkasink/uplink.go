@@ -16,13 +16,14 @@ type uplink struct {
 }
 
 // markUp stores new metadata and marks the uplink as up.
-func (u *uplink) markUp(c *kafka.Cluster) {
+func (u *uplink) markUp(c *kafka.Cluster, misplaced []string) {
 	chosen := u.chosen.Load()
 	u.Up(c, func(status *status.Uplink) {
 		status.ClusterID = c.ID
 		status.Mode = chosen.mode.String()
 		status.ModeReason = chosen.reason
 		status.TooOld = chosen.tooOld
+		status.Misplaced = misplaced
 		status.Brokers = nil
 		for _, b := range c.Brokers {
 			status.Brokers = append(status.Brokers, b.Addr)

@@ -1,0 +1,81 @@
+package drain
+
+import (
+	"cmp"
+
+	"cistern/bridge/status"
+	"cistern/gossip/metadata"
+)
+
+// When the uplink leads to another cluster, that one receives only the backlog: the earlier records may have been
+// mirrored to it, and no lookup could find them there. This file tracks which records those are, so that an operator
+// can decide.
+
+// Cluster identifies a Kafka cluster, and how the gateway finds it.
+type Cluster struct {
+	ID      string
+	Address uint32 // see Config.Address
+}
+
+// clusterHistory is what a ledger needs besides its destinations to tell which records were left behind.
+type clusterHistory struct {
+	Address   uint32 `msgpack:"address,omitempty"`   // of the last attempt
+	Unplanned bool   `msgpack:"unplanned,omitempty"` // see status.LeftBehind
+	Settled   string `msgpack:"settled,omitempty"`   // the cluster's ID, after Drainer.Settle
+}
+
+// enter notes that the uplink leads to c, and reports whether the last attempt went to another cluster.
+func (l *ledger) enter(c Cluster) (isNew bool) {
+	h := &l.Clusters
+	isNew = len(l.Destinations) > 0 && l.lastCluster() != c.ID
+	if isNew && h.Settled != c.ID {
+		hasSameAddress := c.Address != 0 && c.Address == h.Address
+		h.Unplanned = h.Unplanned || hasSameAddress
+		h.Settled = ""
+	}
+	h.Address = c.Address
+	return isNew
+}
+
+func (l *ledger) lastCluster() string {
+	if len(l.Destinations) == 0 {
+		return ""
+	}
+	return l.Destinations[len(l.Destinations)-1].Cluster
+}
+
+// leftBehind returns the part of log below drained that went to other clusters than present, or zero if there is none.
+// It works on a copy of the ledger, since a partition that is paused or stopped has made no attempt at present yet.
+func (l ledger) leftBehind(present Cluster, log Log, drained int64) status.LeftBehind {
+	present.ID = cmp.Or(present.ID, l.lastCluster())
+	if l.Clusters.Settled == present.ID {
+		return status.LeftBehind{}
+	}
+	l.enter(present)
+	b := status.LeftBehind{Partition: log.Partition().String(), From: drained, Unplanned: l.Clusters.Unplanned}
+	for _, d := range l.Destinations {
+		if d.Cluster != present.ID {
+			b.From = min(b.From, d.From)
+			b.To = max(b.To, min(cmp.Or(d.To, drained), drained))
+		}
+	}
+	if b.From >= b.To {
+		return status.LeftBehind{}
+	}
+	b.Stored = max(0, b.To-max(b.From, log.StartOffset()))
+	return b
+}
+
+// Settle ends the [status.LeftBehind] of a partition for the cluster with this ID, after an operator has replayed or
+// dismissed it. It returns an error if this drainer does not have the partition, or a wrapped error from State.PutSync.
+func (d *Drainer) Settle(p metadata.PartitionID, cluster string) error {
+	part, err := d.find(p)
+	if err != nil {
+		return err
+	}
+	return part.put(func() (undo func()) {
+		was := part.ledger.Clusters
+		part.ledger.Clusters = clusterHistory{Address: was.Address, Settled: cluster}
+		return func() { part.ledger.Clusters = was }
+	})
+}
