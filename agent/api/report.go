@@ -24,6 +24,7 @@ const (
 	MaxReportWarnings = 8
 	MaxReportDetail   = 400 // bytes of a warning's detail
 	MaxReportName     = 32  // bytes of the device and the user in a Subject
+	MaxNameBytes      = 255 // of a site, a gateway, or a name in a ledger; reports with longer ones are ignored
 )
 
 // Report is a short summary of one gateway's state. The gateway sends it upstream every two minutes, and

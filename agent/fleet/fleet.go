@@ -13,6 +13,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/bridge/record"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
@@ -29,6 +30,8 @@ const (
 
 	maxNext  = 24 * time.Hour // longest time to the next report
 	maxCount = 1 << 44        // largest number in a report, so that the sum over maxGateways does not overflow
+
+	maxLedgerEntries = 64 // branches, destinations and omissions of a log; this version sends up to 25
 
 	maxSensor = 1000 // degrees Celsius, or percent of a disk's life
 )
@@ -287,6 +290,9 @@ func limitLists(r *api.Report) {
 
 // checkReport returns an error for values that no gateway would report.
 func checkReport(key string, r *api.Report) error {
+	if max(len(r.Site), len(r.Gateway), len(r.ID)) > api.MaxNameBytes {
+		return fmt.Errorf("the name of the site or the gateway is longer than %d bytes", api.MaxNameBytes)
+	}
 	if r.Site == "" || r.Gateway == "" || r.Key() != key {
 		return fmt.Errorf("a report from %q has the wrong key", r.Key())
 	}
@@ -304,6 +310,9 @@ func checkReport(key string, r *api.Report) error {
 	for _, l := range r.Delivery.Logs {
 		if !record.IsLogName(l.Log) { // it becomes part of a suggested command
 			return fmt.Errorf("%.64q is not the name of a log", l.Log)
+		}
+		if isOversized(&l) {
+			return fmt.Errorf("the ledger of %s has too many entries, or a name that is too long", l.Log)
 		}
 		numbers = append(numbers, l.Drained)
 		for _, b := range l.Branches {
@@ -326,6 +335,22 @@ func checkReport(key string, r *api.Report) error {
 		}
 	}
 	return nil
+}
+
+// isOversized reports whether l is larger than any gateway would send. Package verify goes through a ledger for every
+// gap, and quotes its names in findings.
+func isOversized(l *status.Ledger) bool {
+	longest := 0
+	for _, b := range l.Branches {
+		longest = max(longest, len(b.Name))
+	}
+	for _, d := range l.Destinations {
+		longest = max(longest, len(d.Topic))
+	}
+	for _, o := range l.Omissions {
+		longest = max(longest, len(o.Reason))
+	}
+	return longest > api.MaxNameBytes || len(l.Branches)+len(l.Destinations)+len(l.Omissions) > maxLedgerEntries
 }
 
 // View returns the state of the gateways in a site, or in all sites if site is "". now must come from the

@@ -98,6 +98,10 @@ func TestAgeOfLastReport(t *testing.T) {
 func TestInvalidReports(t *testing.T) {
 	var f Fleet
 	add(t, &f, report("a", "g", 0), 0)
+	long := strings.Repeat("x", api.MaxNameBytes+1)
+	withLedger := func(fields string) string {
+		return `{"version":2,"site":"a","gateway":"g","delivery":{"logs":[{"log":"mqtt/0/5f0c2a91d3e4",` + fields + `}]}}`
+	}
 	for name, test := range map[string]struct{ key, value, want string }{
 		"no JSON":           {"a/g", "{", "unexpected end of JSON input"},
 		"other type":        {"a/g", `{"version":2,"site":7}`, "cannot unmarshal number"},
@@ -111,6 +115,11 @@ func TestInvalidReports(t *testing.T) {
 		"infinite rate":     {"a/g", `{"version":2,"site":"a","gateway":"g","rates":{"received":1e308}}`, "a rate is negative or too large"},
 		"hot":               {"a/g", `{"version":2,"site":"a","gateway":"g","celsius":1e308}`, "the temperature is too large"},
 		"interval too long": {"a/g", `{"version":2,"site":"a","gateway":"g","next_seconds":86401}`, "next_seconds is 86401"},
+		"long id":           {"a/g", `{"version":2,"site":"a","gateway":"g","id":"` + long + `"}`, "longer than 255 bytes"},
+		"long topic":        {"a/g", withLedger(`"destinations":[{"topic":"` + long + `"}]`), "a name that is too long"},
+		"long branch":       {"a/g", withLedger(`"branches":[{"name":"` + long + `"}]`), "a name that is too long"},
+		"long reason":       {"a/g", withLedger(`"omissions":[{"reason":"` + long + `"}]`), "a name that is too long"},
+		"long ledger":       {"a/g", withLedger(`"omissions":[{}` + strings.Repeat(",{}", maxLedgerEntries) + `]`), "too many entries"},
 		"giant":             {"a/g", strings.Repeat(" ", api.MaxReportBytes+1), "exceeds the limit of 64K"},
 	} {
 		t.Run(name, func(t *testing.T) {

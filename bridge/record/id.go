@@ -51,11 +51,17 @@ var (
 	rangePattern  = regexp.MustCompile(`^(` + logPattern + `):(\d{1,18})-(\d{1,18})$`)
 )
 
+// maxPrefixBytes is more than the length of any "LOG/BRANCH". Whoever tracks forged ones must not run out of memory.
+const maxPrefixBytes = metadata.MaxStreamNameBytes + 100
+
 // IsLogName reports whether LogName could have returned name.
-func IsLogName(name string) bool { return namePattern.MatchString(name) }
+func IsLogName(name string) bool { return len(name) <= maxPrefixBytes && namePattern.MatchString(name) }
 
 // ParseIDPrefix splits "LOG/BRANCH". It returns false if no gateway would send that prefix.
 func ParseIDPrefix(prefix string) (log, branch string, ok bool) {
+	if len(prefix) > maxPrefixBytes {
+		return "", "", false
+	}
 	parts := prefixPattern.FindStringSubmatch(prefix)
 	if parts == nil {
 		return "", "", false
