@@ -37,9 +37,9 @@ func newZstdDecoder() any {
 	return d
 }
 
-// decompress decompresses src to at most maxSize bytes, reusing buf if it is large enough. If the codec is
-// CodecNone, it returns src itself.
-func decompress(buf []byte, codec metadata.Codec, src []byte, maxSize int) (out []byte, err error) {
+// Decompress decompresses src to at most maxSize bytes, reusing buf if it is large enough. If the codec is
+// CodecNone, it returns src itself. Its errors wrap [ErrTooLarge] or [ErrMalformed].
+func Decompress(buf []byte, codec metadata.Codec, src []byte, maxSize int) (out []byte, err error) {
 	switch codec {
 	case metadata.CodecNone:
 		if len(src) > maxSize {

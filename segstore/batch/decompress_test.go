@@ -71,7 +71,7 @@ func TestDecompress(t *testing.T) {
 	for _, form := range forms {
 		for _, n := range []int{200, 5000, 300_000} {
 			want := repetitive(n)
-			got, err := decompress(nil, form.codec, form.compress(want), n)
+			got, err := Decompress(nil, form.codec, form.compress(want), n)
 			if err != nil || !bytes.Equal(got, want) {
 				t.Errorf("%s: got %d bytes, want %d (%v)", form.name, len(got), n, err)
 			}
@@ -83,11 +83,11 @@ func TestDecompress(t *testing.T) {
 func TestDecompressReusesItsBuffer(t *testing.T) {
 	buf, want := bytes.Repeat([]byte{0xff}, 1<<20), repetitive(5000)
 	for _, form := range forms {
-		got, err := decompress(buf, form.codec, form.compress(want), len(want))
+		got, err := Decompress(buf, form.codec, form.compress(want), len(want))
 		if err != nil || !bytes.Equal(got, want) || (form.codec != metadata.CodecNone && &got[0] != &buf[0]) {
 			t.Errorf("%s: got %d bytes, want %d in the same buffer (%v)", form.name, len(got), len(want), err)
 		}
-		if _, err := decompress(buf, form.codec, form.compress(want), len(want)-1); !errors.Is(err, ErrTooLarge) {
+		if _, err := Decompress(buf, form.codec, form.compress(want), len(want)-1); !errors.Is(err, ErrTooLarge) {
 			t.Errorf("%s: one byte above the limit: got %v", form.name, err)
 		}
 	}
@@ -98,12 +98,12 @@ func TestDecompressionLimit(t *testing.T) {
 	const bomb, maxSize = 12 << 20, 100_000
 	for _, form := range forms {
 		small := form.compress(repetitive(maxSize + 1))
-		if _, err := decompress(nil, form.codec, small, maxSize); !errors.Is(err, ErrTooLarge) {
+		if _, err := Decompress(nil, form.codec, small, maxSize); !errors.Is(err, ErrTooLarge) {
 			t.Errorf("%s: one byte over the limit: %v, want ErrTooLarge", form.name, err)
 		}
 		b := form.compress(repetitive(bomb))
 		used := allocated(func() {
-			if _, err := decompress(nil, form.codec, b, maxSize); !errors.Is(err, ErrTooLarge) {
+			if _, err := Decompress(nil, form.codec, b, maxSize); !errors.Is(err, ErrTooLarge) {
 				t.Errorf("%s: %v, want ErrTooLarge", form.name, err)
 			}
 		})
@@ -119,13 +119,13 @@ func TestMalformedCompression(t *testing.T) {
 	for _, form := range forms {
 		whole := form.compress(want)
 		for _, cut := range []int{0, 1, 4, 7, len(whole) / 2, len(whole) - 1} {
-			if got, err := decompress(nil, form.codec, whole[:cut], 1<<20); err == nil && bytes.Equal(got, want) {
+			if got, err := Decompress(nil, form.codec, whole[:cut], 1<<20); err == nil && bytes.Equal(got, want) {
 				t.Errorf("%s: cut at %d of %d bytes: no error", form.name, cut, len(whole))
 			} else if err != nil && !errors.Is(err, ErrMalformed) {
 				t.Errorf("%s: cut at %d: %v, want ErrMalformed", form.name, cut, err)
 			}
 		}
-		if _, err := decompress(nil, form.codec, append(bytes.Clone(whole), "more"...), 1<<20); !errors.Is(err, ErrMalformed) {
+		if _, err := Decompress(nil, form.codec, append(bytes.Clone(whole), "more"...), 1<<20); !errors.Is(err, ErrMalformed) {
 			t.Errorf("%s: bytes after the end: %v, want ErrMalformed", form.name, err)
 		}
 	}
@@ -143,7 +143,7 @@ func TestImpossibleSizes(t *testing.T) {
 	}
 	for name, c := range tests {
 		used := allocated(func() {
-			if _, err := decompress(nil, c.codec, c.b, MaxSize); !errors.Is(err, ErrMalformed) {
+			if _, err := Decompress(nil, c.codec, c.b, MaxSize); !errors.Is(err, ErrMalformed) {
 				t.Errorf("%s: %v, want ErrMalformed", name, err)
 			}
 		})

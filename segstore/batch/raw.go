@@ -83,7 +83,7 @@ func (r *RawReader) Reset(b []byte, maxSize int) error {
 			r.section = make([]byte, 0, size+size/4+1) // leave headroom, because the next batch may be a little larger
 		}
 	}
-	section, err := decompress(r.section, r.header.Codec(), b[HeaderLen:], maxSize)
+	section, err := Decompress(r.section, r.header.Codec(), b[HeaderLen:], maxSize)
 	if err != nil {
 		return fmt.Errorf("base offset %d: %w", r.header.BaseOffset, err)
 	}

@@ -75,7 +75,7 @@ func newDecoder(buf *[]byte, b []byte, maxSize int) (*decoder, error) {
 		return nil, err
 	}
 	var err error
-	d.in, err = decompress(*buf, d.header.Codec(), b[HeaderLen:], max(0, min(maxSize, MaxSize)))
+	d.in, err = Decompress(*buf, d.header.Codec(), b[HeaderLen:], max(0, min(maxSize, MaxSize)))
 	if err != nil {
 		return nil, fmt.Errorf("base offset %d: %w", d.header.BaseOffset, err)
 	}
