@@ -15,9 +15,9 @@ func (v *verifier) judge(l *log) {
 	branches := l.sorted()
 	forked := hasForked(branches)
 	for _, b := range branches {
-		v.judgeRecords(b, forked)
+		v.judgeRecords(b, forked, branches)
 	}
-	gaps := l.gaps()
+	gaps := l.gaps(branches)
 	for _, a := range l.accounts {
 		if !v.isSelected(a.site) {
 			continue
@@ -30,7 +30,7 @@ func (v *verifier) judge(l *log) {
 				v.site(a.site).addUnknown("", fmt.Sprintf("topic %s is compacted, which hides gaps and duplicates", d.Topic))
 			}
 		}
-		for _, g := range a.alignWithLedger(v.unfilled(a, gaps)) {
+		for _, g := range a.alignWithLedger(v.unfilled(a, gaps[a])) {
 			if v.isInRange(l, &g) {
 				v.judgeGap(a, g)
 			}
@@ -38,8 +38,8 @@ func (v *verifier) judge(l *log) {
 	}
 }
 
-// judgeRecords adds the records that were found of a branch.
-func (v *verifier) judgeRecords(b *branch, forked bool) {
+// judgeRecords adds the records that were found of a branch. sorted holds all branches of its log.
+func (v *verifier) judgeRecords(b *branch, forked bool, sorted []*branch) {
 	if b.records+b.replays == 0 {
 		return
 	}
@@ -66,7 +66,7 @@ func (v *verifier) judgeRecords(b *branch, forked bool) {
 	}
 	tail := &b.originals[len(b.originals)-1]
 	isUnreported := b.to < tail.from && tail.before.time < min(s.UpTo.UnixMilli(), v.until)
-	if forked && isUnreported && !b.hasSuccessor() {
+	if forked && isUnreported && !b.hasSuccessor(sorted) {
 		s.addUnknown(b.log.name, fmt.Sprintf("a copy of its disk ends at offset %d, and no report says whether that copy had more records", tail.from-1))
 	}
 	if slices.ContainsFunc(b.originals, func(g span) bool { return g.isUncertain && v.isInRange(b.log, &g) }) {
@@ -88,14 +88,12 @@ func (v *verifier) unfilled(a *account, gaps []gap) (all []span) {
 	s := v.site(a.site)
 	l := v.logs[a.Log]
 	for _, g := range gaps {
-		if g.account != a {
-			continue
+		replayed := l.replayed
+		if g.branch != nil {
+			replayed = g.branch.replayed
 		}
-		left := []span{g.span}
-		for _, b := range g.branches {
-			left = b.replayed.removeFrom(left)
-		}
-		if len(left) > 0 && v.isInRange(l, &g.span) && l.isAbandoned(&g) {
+		left := replayed.removeFrom(g.span)
+		if len(left) > 0 && v.isInRange(l, &g.span) && g.isAbandoned() {
 			s.Findings = append(s.Findings, g.finding(Unknown, l.name, "not in Kafka, and from a copy of its disk that no longer reports"))
 			continue
 		}

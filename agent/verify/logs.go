@@ -14,15 +14,21 @@ import (
 	"cistern/bridge/status"
 )
 
-// maxBranches bounds memory, whatever the records claim.
-const maxBranches = 1 << 20
+// maxBranches bounds memory, whatever the records and reports claim. Tests lower it.
+var maxBranches = 1 << 20
 
 // log holds what is known about the records with one log name. Its branches normally follow one another. They overlap
 // if the log has forked, because a disk was cloned or restored, or after an unclean election.
 type log struct {
 	name     string
-	accounts []*account
 	branches map[string]*branch // by name
+	replayed offsetSet          // of all branches
+
+	accounts []*account
+	// furthest holds the account that has drained the most, for each site and under "" for all of them.
+	furthest map[string]*account
+	// The offsets that any account has sent, and those that any may have sent out of order.
+	sent, unordered ranges
 
 	// The lowest offset whose record is not before the time range, and the highest one that is not after it.
 	firstSince, lastUntil int64
@@ -31,10 +37,17 @@ type log struct {
 // account combines the ledgers of a site's replicas of one log. Orphaned copies have an account of their own.
 type account struct {
 	*status.Ledger // the most advanced one
-	site, siteID   string
+	site           string
 	isCurrent      bool // some ledger is not stale
 
+	listed     ranges                    // the offsets of its branches
 	replayedIn map[status.Omission]int64 // the records in its range that only a replay has sent
+}
+
+// accountID identifies an account.
+type accountID struct {
+	log, site, siteID string
+	isOrphaned        bool
 }
 
 // branch holds what is known about the records with one ID prefix.
@@ -44,6 +57,7 @@ type branch struct {
 
 	// According to the ledgers.
 	listedBy map[*account]int64 // with the offset up to which it has drained the branch
+	listers  []*account         // the keys of listedBy, in a fixed order
 	listing
 
 	// According to Kafka.
@@ -59,7 +73,7 @@ type branch struct {
 
 func (v *verifier) log(name string) *log {
 	if v.logs[name] == nil {
-		v.logs[name] = &log{name: name, branches: map[string]*branch{}, firstSince: math.MaxInt64, lastUntil: -1}
+		v.logs[name] = &log{name: name, branches: map[string]*branch{}, replayed: newOffsetSet(), firstSince: math.MaxInt64, lastUntil: -1}
 	}
 	return v.logs[name]
 }
@@ -67,49 +81,78 @@ func (v *verifier) log(name string) *log {
 func (l *log) branch(name string) *branch {
 	if l.branches[name] == nil {
 		l.branches[name] = &branch{log: l, prefix: l.name + "/" + name, listing: listing{from: math.MaxInt64}, earliest: math.MaxInt64,
-			listedBy: map[*account]int64{}, originals: newOffsetSet(), replayed: newOffsetSet()}
+			originals: newOffsetSet(), replayed: newOffsetSet()}
 	}
 	return l.branches[name]
 }
 
-func (l *log) addLedger(r *api.Report, ledger *status.Ledger) {
-	i := slices.IndexFunc(l.accounts, func(a *account) bool {
-		return a.site == r.Site && a.siteID == r.ID && a.Orphaned == ledger.Orphaned
-	})
-	if i < 0 {
-		i = len(l.accounts)
-		l.accounts = append(l.accounts, &account{Ledger: ledger, site: r.Site, siteID: r.ID, replayedIn: map[status.Omission]int64{}})
+func (v *verifier) addLedger(r *api.Report, ledger *status.Ledger) {
+	l := v.log(ledger.Log)
+	id := accountID{l.name, r.Site, r.ID, ledger.Orphaned}
+	a := v.accounts[id]
+	if a == nil {
+		a = &account{Ledger: ledger, site: r.Site, replayedIn: map[status.Omission]int64{}}
+		v.accounts[id] = a
+		l.accounts = append(l.accounts, a)
 	}
-	a := l.accounts[i]
 	if cmp.Or(cmp.Compare(ledger.Drained, a.Drained), cmp.Compare(len(ledger.Destinations), len(a.Destinations))) > 0 {
 		a.Ledger = ledger
 	}
 	a.isCurrent = a.isCurrent || !ledger.Stale
 	for _, listed := range ledger.Branches {
 		b := l.branch(listed.Name)
+		if b.listedBy == nil {
+			b.listedBy = map[*account]int64{}
+		}
+		if b.listedBy[a] == 0 && listed.To > 0 {
+			b.listers = append(b.listers, a)
+		}
 		b.listedBy[a] = max(b.listedBy[a], listed.To)
+	}
+}
+
+// index prepares the lookups in the ledgers, once all of them are added.
+func (l *log) index() {
+	l.furthest = map[string]*account{}
+	for _, a := range l.accounts {
+		for _, site := range []string{a.site, ""} {
+			if best := l.furthest[site]; best == nil || a.Drained > best.Drained {
+				l.furthest[site] = a
+			}
+		}
+		for _, d := range a.Destinations {
+			to := cmp.Or(d.To, math.MaxInt64)
+			l.sent.add(d.From, to)
+			if d.LiveFirst {
+				l.unordered.add(d.From, to)
+			}
+			for _, o := range a.Omissions {
+				if o.Reason == status.OmittedDeadLettered {
+					l.unordered.add(max(o.From, d.From), min(o.To, to))
+				}
+			}
+		}
+	}
+	for _, b := range l.branches {
+		for _, a := range b.listers {
+			a.listed.add(b.from, b.listedBy[a])
+		}
 	}
 }
 
 // account returns the account that is responsible for b, or nil if no report lists its log. A gateway may have changed
 // its site since it stored the records, so their header only decides between several copies of the log.
 func (b *branch) account() *account {
-	candidates := prefer(b.log.accounts, func(a *account) bool { return b.listedBy[a] > 0 })
-	candidates = prefer(candidates, func(a *account) bool { return a.site == b.site })
+	if len(b.listers) == 0 {
+		return cmp.Or(b.log.furthest[b.site], b.log.furthest[""])
+	}
+	candidates := slices.DeleteFunc(slices.Clone(b.listers), func(a *account) bool { return a.site != b.site })
 	if len(candidates) == 0 {
-		return nil
+		candidates = b.listers
 	}
 	return slices.MaxFunc(candidates, func(x, y *account) int {
 		return cmp.Or(cmp.Compare(b.listedBy[x], b.listedBy[y]), cmp.Compare(x.Drained, y.Drained))
 	})
-}
-
-// prefer returns the accounts that fit, or all if none does.
-func prefer(all []*account, fits func(*account) bool) []*account {
-	if !slices.ContainsFunc(all, fits) {
-		return all
-	}
-	return slices.DeleteFunc(slices.Clone(all), func(a *account) bool { return !fits(a) })
 }
 
 // add adds a record. It ignores those of other producers.
@@ -138,7 +181,7 @@ func (v *verifier) add(p *pass, r *kgo.Record) {
 	b := p.branch
 	inRange := v.since <= e.time && e.time < v.until
 	if b.site == "" {
-		b.site = string(site)
+		b.site = string(site[:min(len(site), api.MaxNameBytes)])
 	}
 	if v.since <= e.time {
 		b.log.firstSince = min(b.log.firstSince, offset)
@@ -151,6 +194,7 @@ func (v *verifier) add(p *pass, r *kgo.Record) {
 		return
 	}
 	b.replayed.add(offset, e)
+	b.log.replayed.add(offset, e)
 	if inRange {
 		b.replays++
 	}
@@ -212,19 +256,8 @@ func (p *pass) addOriginal(offset int64, e edge, inRange bool) {
 }
 
 // isOrdered reports whether the record at offset is known to have been sent in order.
-func (l *log) isOrdered(offset int64) (ordered bool) {
-	for _, a := range l.accounts {
-		for _, d := range a.Destinations {
-			if !d.Overlaps(offset, offset+1) {
-				continue
-			}
-			if d.LiveFirst || a.isDeadLetter(offset) {
-				return false
-			}
-			ordered = true
-		}
-	}
-	return ordered
+func (l *log) isOrdered(offset int64) bool {
+	return l.sent.overlapping(offset, offset+1) > 0 && l.unordered.overlapping(offset, offset+1) == 0
 }
 
 func (a *account) isDeadLetter(offset int64) bool {
@@ -237,8 +270,10 @@ func (a *account) isDeadLetter(offset int64) bool {
 func (b *branch) start() int64 { return min(b.from, b.originals[0].to) }
 func (b *branch) end() int64   { return max(b.to, b.originals[len(b.originals)-1].from) }
 
-func (b *branch) hasSuccessor() bool {
-	return slices.ContainsFunc(b.log.sorted(), func(next *branch) bool { return next.start() == b.end() })
+// hasSuccessor reports whether any of the sorted branches starts where b ends.
+func (b *branch) hasSuccessor(sorted []*branch) bool {
+	_, found := slices.BinarySearchFunc(sorted, b.end(), func(next *branch, end int64) int { return cmp.Compare(next.start(), end) })
+	return found
 }
 
 // sorted returns the branches in the order of their offsets.
@@ -251,21 +286,27 @@ func (l *log) sorted() []*branch {
 // gap is a span of records that Kafka lacks, unless a replay has sent them.
 type gap struct {
 	span
-	account  *account  // may be nil
-	branches []*branch // those to which the records may belong
+	account *account
+	branch  *branch // nil if the records may belong to any
 }
 
 // isAbandoned reports whether the account of g has other records at its offsets, so that its ledger does not apply.
-func (l *log) isAbandoned(g *gap) bool {
-	return len(g.branches) == 1 && slices.ContainsFunc(l.sorted(), func(other *branch) bool {
-		return other != g.branches[0] && other.from < g.to && g.from < other.listedBy[g.account]
-	})
+func (g *gap) isAbandoned() bool {
+	if g.branch == nil {
+		return false
+	}
+	var own ranges
+	own.add(g.branch.from, g.branch.listedBy[g.account])
+	return g.account.listed.overlapping(g.from, g.to) > own.overlapping(g.from, g.to)
 }
 
-// gaps returns the gaps within the branches, between them, and after the last one. A gap without records marks a fork
-// whose position is unknown, so that the other branch may hide a gap.
-func (l *log) gaps() (all []gap) {
-	branches := l.sorted()
+// gaps returns each account's gaps within the branches, between them, and after the last one. A gap without records
+// marks a fork whose position is unknown, so that the other branch may hide a gap. branches comes from l.sorted.
+func (l *log) gaps(branches []*branch) map[*account][]gap {
+	if len(l.accounts) == 0 {
+		return nil
+	}
+	var all []gap
 	ends, starts := map[int64]edge{0: noneBefore}, map[int64]edge{} // of branches, with the nearest record
 	covered := int64(0)
 	for _, b := range branches {
@@ -280,7 +321,7 @@ func (l *log) gaps() (all []gap) {
 		switch {
 		case start > covered:
 			before = ends[covered]
-			all = append(all, gap{span{from: covered, to: start, records: start - covered, before: before, after: after}, a, branches})
+			all = append(all, gap{span{from: covered, to: start, records: start - covered, before: before, after: after}, a, nil})
 		case !isLinked:
 			before = noneBefore
 			if !b.isStartKnown {
@@ -294,7 +335,7 @@ func (l *log) gaps() (all []gap) {
 		*tail = tail.within(start, end)
 		for _, s := range own {
 			if s.records > 0 {
-				all = append(all, gap{s, a, []*branch{b}})
+				all = append(all, gap{s, a, b})
 			}
 		}
 		starts[start] = after
@@ -303,13 +344,17 @@ func (l *log) gaps() (all []gap) {
 	}
 	for _, a := range l.accounts { // a replica that has never had any of the records knows no branches
 		if a.Drained > covered {
-			all = append(all, gap{span{from: covered, to: a.Drained, records: a.Drained - covered, before: ends[covered], after: noneAfter}, a, branches})
+			all = append(all, gap{span{from: covered, to: a.Drained, records: a.Drained - covered, before: ends[covered], after: noneAfter}, a, nil})
 			ends[a.Drained] = ends[covered]
 			covered = a.Drained
 		}
 	}
 	dateGaps(all, starts)
-	return all
+	byAccount := map[*account][]gap{}
+	for _, g := range all {
+		byAccount[g.account] = append(byAccount[g.account], g)
+	}
+	return byAccount
 }
 
 // dateGaps gives the gaps at the ends of branches the time of the next record, or else that of the last drained one.
@@ -321,7 +366,7 @@ func dateGaps(gaps []gap, starts map[int64]edge) {
 		case g.after != noneAfter:
 		case ok && next != noneAfter:
 			g.after = next
-		case g.account != nil && !g.account.Last.IsZero():
+		case !g.account.Last.IsZero():
 			g.after.time = g.account.Last.UnixMilli()
 		}
 		starts[g.from] = g.after

@@ -45,9 +45,12 @@ func (s *span) absorb(next span) {
 	s.from = min(s.from, next.from)
 	s.to = max(s.to, next.to)
 	s.after = next.after
-	s.records += next.records
+	s.records = sum(s.records, next.records)
 	s.isUncertain = s.isUncertain || next.isUncertain
 }
+
+// sum adds two counts. It saturates, because forged offsets can add up to any number.
+func sum(a, b int64) int64 { return a + min(b, math.MaxInt64-a) }
 
 // countWithin returns how many records of the spans may have the offsets [from, to).
 func countWithin(spans []span, from, to int64) (records int64) {
@@ -55,6 +58,31 @@ func countWithin(spans []span, from, to int64) (records int64) {
 		records += min(s.records, s.within(from, to).records)
 	}
 	return records
+}
+
+// ranges is a set of offset ranges, which may overlap.
+type ranges struct {
+	starts, ends []int64
+	isSorted     bool
+}
+
+// add adds [from, to), unless it is empty.
+func (r *ranges) add(from, to int64) {
+	if from < to {
+		*r = ranges{starts: append(r.starts, from), ends: append(r.ends, to)}
+	}
+}
+
+// overlapping returns the number of ranges that have any of the offsets [from, to), which must not be empty.
+func (r *ranges) overlapping(from, to int64) int {
+	if !r.isSorted {
+		slices.Sort(r.starts)
+		slices.Sort(r.ends)
+		r.isSorted = true
+	}
+	started, _ := slices.BinarySearch(r.starts, to)
+	ended, _ := slices.BinarySearch(r.ends, from+1)
+	return started - ended
 }
 
 // tally is a list of records, in the order in which they were read.
@@ -125,23 +153,23 @@ func (s *offsetSet) limit(split int) {
 	*s = slices.Delete(gaps, best+1, best+2)
 }
 
-// removeFrom returns what is left of gaps without the offsets in s.
-func (s offsetSet) removeFrom(gaps []span) (left []span) {
-	for _, g := range gaps {
-		for _, absent := range s {
-			common := g.within(absent.from, absent.to)
-			if common.records == 0 {
-				continue
-			}
-			if !g.isWhole() { // it can't be divided
-				isUntouched := absent.isWhole() && common.records == g.to-g.from
-				g.isUncertain = g.isUncertain || !isUntouched
-				left = append(left, g)
-				break
-			}
-			common.isUncertain = g.isUncertain || !absent.isWhole()
-			left = append(left, common)
+// removeFrom returns what is left of a gap without the offsets in s.
+func (s offsetSet) removeFrom(g span) (left []span) {
+	if g.records == 0 { // it marks a fork
+		return []span{g}
+	}
+	for _, absent := range s {
+		common := g.within(absent.from, absent.to)
+		if common.records == 0 {
+			continue
 		}
+		if !g.isWhole() { // it can't be divided
+			isUntouched := absent.isWhole() && common.records == g.to-g.from
+			g.isUncertain = g.isUncertain || !isUntouched
+			return []span{g}
+		}
+		common.isUncertain = g.isUncertain || !absent.isWhole()
+		left = append(left, common)
 	}
 	return left
 }

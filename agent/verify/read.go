@@ -7,6 +7,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -14,6 +15,8 @@ import (
 
 	"cistern/agent/fleet"
 	"cistern/bridge/kafka"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
 )
 
 const (
@@ -22,6 +25,24 @@ const (
 	// stallTimeout is how long Kafka may return no record although some remain.
 	stallTimeout = 30 * time.Second
 )
+
+// errEnough ends a response early. The consumer fetches the rest again.
+var errEnough = errors.New("enough is decompressed for one poll")
+
+// decompressor implements kgo.Decompressor. The consumer decodes a whole response at once, and fetchBytes of forged
+// batches can expand to many gigabytes.
+type decompressor struct {
+	bytes atomic.Int64 // since the last poll
+}
+
+func (d *decompressor) Decompress(src []byte, codec kgo.CompressionCodecType) ([]byte, error) {
+	if d.bytes.Load() >= batch.MaxDecodedBytes {
+		return nil, errEnough
+	}
+	out, err := batch.Decompress(nil, metadata.Codec(codec), src, batch.MaxDecodedBytes)
+	d.bytes.Add(int64(len(out)))
+	return out, err
+}
 
 // topic is an upstream topic.
 type topic struct {
@@ -141,7 +162,8 @@ func (v *verifier) consume(ctx context.Context, t *topic, passes map[int32]*pass
 	for i, p := range passes {
 		offsets[i] = kgo.NewOffset().At(p.next)
 	}
-	consumer, err := v.client.NewConsumer(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{t.name: offsets}),
+	var d decompressor
+	consumer, err := v.client.NewConsumer(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{t.name: offsets}), kgo.WithDecompressor(&d),
 		kgo.KeepControlRecords(), kgo.FetchMaxBytes(fetchBytes), kgo.FetchMaxWait(100*time.Millisecond), kgo.MaxConcurrentFetches(2))
 	if err != nil {
 		return err
@@ -151,15 +173,16 @@ func (v *verifier) consume(ctx context.Context, t *topic, passes map[int32]*pass
 		poll, cancel := context.WithTimeout(ctx, stallTimeout)
 		fetches := consumer.PollFetches(poll)
 		cancel()
+		d.bytes.Store(0)
 		switch err := fetches.Err(); {
 		case errors.Is(err, context.DeadlineExceeded) && t.isCompacted:
 			return ctx.Err() // its last offsets have no records
 		case errors.Is(err, context.DeadlineExceeded):
 			return fmt.Errorf("the brokers have sent no records for %s", stallTimeout)
-		case err != nil:
+		case err != nil && !errors.Is(err, errEnough):
 			return err
 		case len(v.branches) > maxBranches:
-			return fmt.Errorf("its records are from more than %d leader epochs: choose a shorter time range", maxBranches)
+			return fmt.Errorf("its records are from more than %d leader epochs: choose a shorter time range, or look for a client that forges IDs", maxBranches)
 		}
 		fetches.EachPartition(func(f kgo.FetchTopicPartition) {
 			if p := passes[f.Partition]; p != nil && v.addFetched(p, &f.FetchPartition) {
@@ -194,14 +217,15 @@ func (v *verifier) addFetched(p *pass, f *kgo.FetchPartition) bool {
 func (v *verifier) topicsWithOlderGaps() []*topic {
 	topics := map[*topic]bool{}
 	for _, l := range v.logs {
-		byAccount := map[*account][]span{}
-		for _, g := range l.gaps() {
-			if g.account != nil && v.isSelected(g.account.site) {
-				byAccount[g.account] = append(byAccount[g.account], g.span)
+		for a, gaps := range l.gaps(l.sorted()) {
+			if !v.isSelected(a.site) {
+				continue
 			}
-		}
-		for a, gaps := range byAccount {
-			for _, g := range a.alignWithLedger(gaps) {
+			var spans []span
+			for _, g := range gaps {
+				spans = append(spans, g.span)
+			}
+			for _, g := range a.alignWithLedger(spans) {
 				v.markTopicsFor(a, &g, topics)
 			}
 		}

@@ -14,10 +14,11 @@
 //   - A gap is missing only with proof. If a site, retention or compaction may explain it, it is unknown.
 //   - Only the record before a time range shows that nothing is missing at its start. So a topic is read further
 //     back until each of its logs has one. The cost is that a single slow log can make that a long way.
+//   - Any writer of the topics can forge IDs and reports. So no step for one record, gap or branch may visit all
+//     branches, accounts or findings. It may visit a list of spans or a ledger, because their lengths are limited.
 package verify
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -81,6 +82,9 @@ type Site struct {
 	fleet.Completeness
 	Findings []Finding `json:"findings"`
 
+	IsReported bool `json:"-"` // some report names it, and not only the headers of records
+
+	unknowns           map[[2]string]bool // the logs and reasons that addUnknown has added
 	hasDeadLetters     bool
 	deletedDeadLetters int64 // those that no finding has been attributed to yet
 }
@@ -120,6 +124,7 @@ type verifier struct {
 	sites        map[string]*Site
 	topics       map[string]*topic
 	logs         map[string]*log
+	accounts     map[accountID]*account
 	branches     map[string]*branch // by ID prefix
 	read, total  int64              // see Config.Progress
 }
@@ -147,7 +152,8 @@ func Run(ctx context.Context, c Config) (*Result, error) {
 
 func newVerifier(c Config) *verifier {
 	v := &verifier{Config: c, since: math.MinInt64, until: math.MaxInt64,
-		sites: map[string]*Site{}, topics: map[string]*topic{}, logs: map[string]*log{}, branches: map[string]*branch{}}
+		sites: map[string]*Site{}, topics: map[string]*topic{}, logs: map[string]*log{},
+		accounts: map[accountID]*account{}, branches: map[string]*branch{}}
 	if !c.Since.IsZero() {
 		v.since = c.Since.UnixMilli()
 	}
@@ -164,6 +170,9 @@ func newVerifier(c Config) *verifier {
 	for id, listed := range c.History {
 		v.log(id.log).branch(id.name).listing = listed
 	}
+	for _, l := range v.logs {
+		l.index()
+	}
 	return v
 }
 
@@ -171,13 +180,14 @@ func (v *verifier) isSelected(site string) bool { return v.Site == "" || v.Site 
 
 func (v *verifier) site(name string) *Site {
 	if v.sites[name] == nil {
-		v.sites[name] = &Site{Name: name, Findings: []Finding{}, Completeness: fleet.Completeness{Note: "no reports"}}
+		v.sites[name] = &Site{Name: name, Findings: []Finding{}, Completeness: fleet.Completeness{Note: "no reports"}, unknowns: map[[2]string]bool{}}
 	}
 	return v.sites[name]
 }
 
 func (v *verifier) addReport(r *api.Report) {
 	s := v.site(r.Site)
+	s.IsReported = true
 	d := &r.Delivery
 	s.hasDeadLetters = s.hasDeadLetters || d.HasDeadLetters
 	s.deletedDeadLetters += d.DeletedDeadLetters
@@ -189,7 +199,7 @@ func (v *verifier) addReport(r *api.Report) {
 	}
 	for i := range d.Logs {
 		ledger := &d.Logs[i]
-		v.log(ledger.Log).addLedger(r, ledger)
+		v.addLedger(r, ledger)
 		for _, to := range ledger.Destinations {
 			if v.isSelected(r.Site) && v.topics[to.Topic] == nil {
 				v.topics[to.Topic] = &topic{name: to.Topic}
@@ -203,6 +213,9 @@ func (v *verifier) result() *Result {
 		v.judge(v.logs[name])
 	}
 	r := &Result{Outcome: Complete, Time: v.Fleet.Time, Sites: []*Site{}, Unread: v.Fleet.Unread(v.Site)}
+	if len(v.History) >= maxBranches {
+		r.Unread = append(r.Unread, fmt.Sprintf("The reports list more than the %s leader epochs that can be checked", human.Count(maxBranches)))
+	}
 	if len(r.Unread) > 0 {
 		r.Outcome = Unproven
 	}
@@ -219,8 +232,9 @@ func (v *verifier) result() *Result {
 
 // addUnknown adds a finding about a whole log, or about the site if log is "".
 func (s *Site) addUnknown(log, reason string) {
-	if f := (Finding{Kind: Unknown, Log: log, Reason: reason}); !slices.Contains(s.Findings, f) {
-		s.Findings = append(s.Findings, f)
+	if key := [2]string{log, reason}; !s.unknowns[key] {
+		s.unknowns[key] = true
+		s.Findings = append(s.Findings, Finding{Kind: Unknown, Log: log, Reason: reason})
 	}
 }
 
@@ -234,27 +248,32 @@ func (s *Site) holdBack(t time.Time, note string) {
 
 // summarize sorts the findings by their importance, and derives the totals and the outcome from them.
 func (s *Site) summarize(since, until time.Time) {
-	order := []Kind{Missing, Duplicated, OutOfOrder, Unknown, Discarded}
-	slices.SortStableFunc(s.Findings, func(a, b Finding) int {
-		return cmp.Compare(slices.Index(order, a.Kind), slices.Index(order, b.Kind))
-	})
+	sorted := make([]Finding, 0, len(s.Findings))
+	for _, kind := range []Kind{Missing, Duplicated, OutOfOrder, Unknown, Discarded} {
+		for _, f := range s.Findings {
+			if f.Kind == kind {
+				sorted = append(sorted, f)
+			}
+		}
+	}
+	s.Findings = sorted
 	for _, f := range s.Findings {
 		switch f.Kind {
 		case Missing:
-			s.Missing += f.Records
+			s.Missing = sum(s.Missing, f.Records)
 			s.holdBack(f.Since, "gap")
 		case Duplicated:
 			s.Duplicates += f.Records
 		case OutOfOrder:
 			s.OutOfOrder += f.Records
 		case Discarded:
-			s.Discarded += f.Records
+			s.Discarded = sum(s.Discarded, f.Records)
 		case Unknown:
 			s.holdBack(time.Time{}, "")
 		}
 	}
 	switch {
-	case s.Missing+s.Duplicates+s.OutOfOrder > 0:
+	case max(s.Missing, s.Duplicates, s.OutOfOrder) > 0:
 		s.Outcome = Faulty
 	case !s.UpTo.After(since) || s.UpTo.Before(until):
 		s.Outcome = Unproven
