@@ -78,6 +78,12 @@ func TestTLSOptionsNeedATLSURL(t *testing.T) {
 		}
 	}
 	cases["skip_hostname_check"] = errorCase{brokers["bridge[0]"] + "tls.skip_hostname_check = true", "start url with mqtts://"}
+	cases["audience with token_file"] = errorCase{
+		"[uplink.kafka.sasl]\nmechanism = 'OAUTHBEARER'\ntoken_file = 't'\naudience = 'a'", "uplink.kafka.sasl.audience: has no effect with token_file",
+	}
+	cases["audience without OAuth"] = errorCase{
+		"[uplink.kafka.sasl]\nmechanism = 'PLAIN'\nuser = 'u'\npassword_file = 'p'\naudience = 'a'", `audience, ca_file and extensions need mechanism = "OAUTHBEARER"`,
+	}
 	cases["token_url"] = errorCase{
 		"[uplink.kafka.sasl]\nmechanism = 'OAUTHBEARER'\nuser = 'u'\npassword_file = 'p'\ntoken_url = 'http://h/token'\nca_file = 'ca'",
 		"uplink.kafka.sasl.ca_file: has no effect with this token_url",

@@ -126,6 +126,7 @@ type SASL struct {
 	TokenFile  string   `toml:"token_file"`
 	TokenURL   string   `toml:"token_url"`
 	Scope      string   `toml:"scope"`
+	Audience   string   `toml:"audience"`
 	CAFile     string   `toml:"ca_file"`    // verifies TokenURL
 	Extensions []string `toml:"extensions"` // each "name=value"
 }

@@ -403,11 +403,12 @@ func (d *document) validateSASL(k *Kafka) {
 		d.require(s.PasswordFile != "", path, `for example password_file = "/etc/cistern/kafka-password"`, "password_file is missing")
 	}
 	if s.Mechanism != kafka.OAuthBearer {
-		d.require(s.TokenFile+s.TokenURL+s.Scope+s.CAFile == "" && len(s.Extensions) == 0, path, "",
-			"token_file, token_url, scope, ca_file and extensions need mechanism = %q", kafka.OAuthBearer)
+		d.require(s.TokenFile+s.TokenURL+s.Scope+s.Audience+s.CAFile == "" && len(s.Extensions) == 0, path, "",
+			"token_file, token_url, scope, audience, ca_file and extensions need mechanism = %q", kafka.OAuthBearer)
 		return
 	}
 	d.require((s.TokenFile == "") != (s.TokenURL == ""), path, "", "%s needs either token_file or token_url", kafka.OAuthBearer)
+	d.require(s.Audience == "" || s.TokenFile == "", path+".audience", "remove it, and set it in the process that writes token_file", "has no effect with token_file")
 	if s.TokenURL != "" {
 		u, err := url.Parse(s.TokenURL)
 		httpURL := err == nil && (u.Scheme == "https" || u.Scheme == "http")

@@ -52,7 +52,7 @@ func Explain(c *kafka.Config, topic string, err error) error {
 		hint = c.PermissionHint(fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation Read --topic %s`", server, principal, topic))
 	case is(kerr.SaslAuthenticationFailed) && c.SASL != nil && c.SASL.Mechanism == kafka.OAuthBearer:
 		problem = "the upstream rejects the token"
-		hint = "renew token_file, or correct scope and extensions in [uplink.kafka.sasl]"
+		hint = "renew token_file, or correct scope, audience and extensions in [uplink.kafka.sasl]"
 	case is(kerr.SaslAuthenticationFailed) && c.UsesIAM():
 		problem = "MSK rejects the AWS credentials"
 		hint = kafka.IAMAuthHint

@@ -58,7 +58,7 @@ func openKafka(l *certs.CredentialSet, k *config.Kafka, name string, dial func(c
 	if err != nil {
 		return c, err
 	}
-	endpoint := &kafka.TokenEndpoint{URL: s.TokenURL, ClientID: s.User, Secret: creds.Password, Scope: s.Scope, TLS: trust.TLS, Dial: dial}
+	endpoint := &kafka.TokenEndpoint{URL: s.TokenURL, ClientID: s.User, Secret: creds.Password, Scope: s.Scope, Audience: s.Audience, TLS: trust.TLS, Dial: dial}
 	c.SASL.Secret = endpoint.Token
 	return c, nil
 }

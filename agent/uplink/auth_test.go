@@ -139,6 +139,9 @@ func TestTokenEndpointBehindProxy(t *testing.T) {
 			http.Error(w, `{"error":"invalid_client"}`, http.StatusUnauthorized)
 			return
 		}
+		if got, want := r.PostFormValue("audience"), "https://kafka/?a&b"; got != want {
+			t.Errorf("got the audience %q, want %q", got, want)
+		}
 		tokens.Add(1)
 		io.WriteString(w, `{"access_token":"valid","expires_in":3600}`)
 	}))
@@ -152,7 +155,7 @@ name = 'mqtt'
 url = %q
 [uplink.kafka]
 brokers = [%q]
-sasl = {mechanism = 'OAUTHBEARER', token_url = %q, ca_file = %q, user = 'u', password_file = %q, scope = 'kafka', extensions = ['pool=7']}
+sasl = {mechanism = 'OAUTHBEARER', token_url = %q, ca_file = %q, user = 'u', password_file = %q, scope = 'kafka', audience = 'https://kafka/?a&b', extensions = ['pool=7']}
 `, startProxy(t), strings.Replace(fake.ListenAddrs()[0], "127.0.0.1", "kafka.invalid", 1), strings.Replace(endpoint.URL, "127.0.0.1", "example.com", 1), ca, secret))
 	a.drainRecord(t)
 	a.awaitUplink(t, "401 Unauthorized invalid_client")

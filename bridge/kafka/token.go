@@ -28,6 +28,7 @@ type TokenEndpoint struct {
 	ClientID string
 	Secret   func() string
 	Scope    string // "" for none
+	Audience string // "" for none; not in RFC 6749, but providers such as Auth0 require it
 	TLS      func() *tls.Config
 	Dial     func(ctx context.Context, network, address string) (net.Conn, error)
 
@@ -48,7 +49,7 @@ func (e *TokenEndpoint) Token(ctx context.Context) (string, error) {
 	token, lifetime, err := e.request(ctx)
 	if err != nil {
 		endpoint, _, _ := strings.Cut(e.URL, "?") // the query string may contain a secret key
-		return "", fmt.Errorf("no token from %s: check token_url, user, password_file, scope and ca_file in [uplink.kafka.sasl] (%v)", endpoint, err)
+		return "", fmt.Errorf("no token from %s: check token_url, user, password_file, scope, audience and ca_file in [uplink.kafka.sasl] (%v)", endpoint, err)
 	}
 	e.token = token
 	e.until = now.Add(min(lifetime/2, maxTokenReuse))
@@ -62,6 +63,9 @@ func (e *TokenEndpoint) request(ctx context.Context) (token string, lifetime tim
 	form := url.Values{"grant_type": {"client_credentials"}}
 	if e.Scope != "" {
 		form.Set("scope", e.Scope)
+	}
+	if e.Audience != "" {
+		form.Set("audience", e.Audience)
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, e.URL, strings.NewReader(form.Encode()))
 	if err != nil {

@@ -121,7 +121,7 @@ func (s *Sink) connectHint(err error) string {
 	rejected := is(kerr.SaslAuthenticationFailed) || (is(kafka.ErrAuth) && is(io.ErrUnexpectedEOF))
 	switch c := &s.cfg.Client; {
 	case rejected && c.SASL != nil && c.SASL.Mechanism == kafka.OAuthBearer:
-		return "the upstream rejects the token: renew token_file, or correct scope and extensions in [uplink.kafka.sasl]"
+		return "the upstream rejects the token: renew token_file, or correct scope, audience and extensions in [uplink.kafka.sasl]"
 	case rejected && c.UsesIAM():
 		return fmt.Sprintf("MSK rejects the AWS credentials: %s", kafka.IAMAuthHint)
 	case rejected:
