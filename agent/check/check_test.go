@@ -88,3 +88,18 @@ func TestCheckReadable(t *testing.T) {
 		t.Errorf("file of another user: got %v, want a chown command", err)
 	}
 }
+
+func TestCheckRejectsUnsupportedAWSProfile(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "aws")
+	c, err := config.Parse("test", fmt.Appendf(nil, "[uplink.kafka]\nbrokers = ['h:9198']\nsasl = {mechanism = 'AWS_MSK_IAM', credentials_file = %q}", file))
+	await.NoError(t, err)
+	await.NoError(t, os.WriteFile(file, nil, 0o600))
+	if _, err := Config(c); err != nil {
+		t.Errorf("before the keys are written: got %v, want no error", err)
+	}
+	await.NoError(t, os.WriteFile(file, []byte("[default]\ncredential_process = /bin/get-keys\n"), 0o600))
+	_, err = Config(c)
+	if want := file + ": its profile uses credential_process"; !strings.Contains(fmt.Sprint(err), want) {
+		t.Errorf("got %v, want %q", err, want)
+	}
+}

@@ -49,6 +49,11 @@ func openKafka(l *certs.CredentialSet, k *config.Kafka, name string, dial func(c
 	if s.Mechanism == "" {
 		return c, nil
 	}
+	if s.Mechanism == kafka.AWSMSKIAM {
+		if err := kafka.CheckAWSProfile(creds.Password()); err != nil {
+			return c, fmt.Errorf("credentials_file %s: %w", s.CredentialsFile, err)
+		}
+	}
 	c.SASL = &kafka.SASL{Mechanism: s.Mechanism, User: s.User, Extensions: s.Extensions}
 	if s.TokenURL == "" {
 		c.SASL.Secret = func(context.Context) (string, error) { return creds.Password(), nil }

@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,30 +27,51 @@ func beginIAM(ctx context.Context, addr, credentials string) (sasl.Session, []by
 	return session, message, nil
 }
 
+// errNoAWSKeys is the error for a file that has no credentials.
+var errNoAWSKeys = errors.New("it needs the lines aws_access_key_id = ... and aws_secret_access_key = ..., as in ~/.aws/credentials")
+
+// CheckAWSProfile returns an error if an AWS credentials file has no profile that the gateway can use. It accepts a
+// file that merely lacks keys: their writer may be waiting for the link, and a gateway must store messages meanwhile.
+func CheckAWSProfile(text string) error {
+	if _, err := parseAWSCredentials(text); !errors.Is(err, errNoAWSKeys) {
+		return err
+	}
+	return nil
+}
+
+// awsProfile is a section of an AWS credentials file.
+type awsProfile struct {
+	aws.Auth
+	source string // the first setting that names another source of credentials, or ""
+}
+
 // parseAWSCredentials parses a file in the format of ~/.aws/credentials, which is what tools that rotate
 // temporary credentials write. It returns the "default" profile, or the only profile if there is just one.
-// Its errors never quote the file's content.
+// Its errors never quote the file's values.
 func parseAWSCredentials(text string) (aws.Auth, error) {
 	const defaultProfile = "default"
-	profiles := map[string]aws.Auth{}
+	profiles := map[string]awsProfile{}
 	name := defaultProfile
 	for line := range strings.Lines(text) {
 		line = strings.TrimSpace(line)
 		if header, ok := strings.CutPrefix(line, "["); ok {
 			header, _, _ = strings.Cut(header, "]")
-			name = strings.TrimSpace(header)
+			name = strings.TrimSpace(strings.TrimPrefix(strings.TrimSpace(header), "profile ")) // as in ~/.aws/config
 			continue
 		}
 		key, value, _ := strings.Cut(line, "=")
 		auth := profiles[name]
 		value = strings.TrimSpace(value)
-		switch strings.ToLower(strings.TrimSpace(key)) {
+		switch key = strings.ToLower(strings.TrimSpace(key)); key {
 		case "aws_access_key_id":
 			auth.AccessKey = value
 		case "aws_secret_access_key":
 			auth.SecretKey = value
 		case "aws_session_token":
 			auth.SessionToken = value
+		case "credential_process", "role_arn", "source_profile", "credential_source", "web_identity_token_file",
+			"sso_session", "sso_account_id", "sso_role_name", "login_session":
+			auth.source = cmp.Or(auth.source, key)
 		default: // a comment, or another setting
 			continue
 		}
@@ -57,17 +79,21 @@ func parseAWSCredentials(text string) (aws.Auth, error) {
 	}
 	auth, hasDefault := profiles[defaultProfile]
 	if !hasDefault && len(profiles) > 1 {
-		return auth, errors.New("it has several profiles, and none of them is [default]")
+		return aws.Auth{}, errors.New("it has several profiles, and none of them is [default]: keep only one")
 	}
 	if !hasDefault {
 		for _, only := range profiles {
 			auth = only
 		}
 	}
-	if auth.AccessKey == "" || auth.SecretKey == "" {
-		return aws.Auth{}, errors.New("it needs the lines aws_access_key_id = ... and aws_secret_access_key = ..., as in ~/.aws/credentials")
+	if auth.source != "" { // any keys beside it may belong to another identity
+		return aws.Auth{}, fmt.Errorf("its profile uses %s, which is not supported: have another process write only the keys into the file, "+
+			"for example with `aws configure export-credentials --format env-no-export`", auth.source)
 	}
-	return auth, nil
+	if auth.AccessKey == "" || auth.SecretKey == "" {
+		return aws.Auth{}, errNoAWSKeys
+	}
+	return auth.Auth, nil
 }
 
 // awsReason returns the beginning of MSK's authentication failure message, such as "Access denied" or

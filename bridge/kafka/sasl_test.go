@@ -123,6 +123,16 @@ func TestParseAWSCredentials(t *testing.T) {
 		"[a]\n" + keys + "[b]\n" + keys:               "several profiles",
 		"[default]\naws_secret_access_key = SECRET\n": "it needs the lines",
 		"SECRET": "it needs the lines",
+
+		"AWS_ACCESS_KEY_ID=ID\nAWS_SECRET_ACCESS_KEY=SECRET\nAWS_SESSION_TOKEN=T\n": "ID SECRET T", // from export-credentials
+		"[default]\n" + keys + "# role_arn = x\n[other]\ncredential_process = x":    "ID SECRET ",
+		"[profile default]\n" + keys + "[profile b]\nrole_arn = x":                  "ID SECRET ",
+		"[default]\ncredential_process = get SECRET\n[other]\n" + keys:              "uses credential_process",
+		"[default]\n" + keys + "credential_process = get SECRET":                    "uses credential_process",
+		"[default]\nrole_arn = x\nsource_profile = base\n[base]\n" + keys:           "uses role_arn",
+		"[profile a]\nweb_identity_token_file = x":                                  "uses web_identity_token_file",
+		"[profile a]\nsso_session = s\n[sso-session s]\nsso_region = x":             "uses sso_session",
+		"[profile a]\ncredential_process = x\n[b]\n" + keys:                         "several profiles",
 	} {
 		auth, err := parseAWSCredentials(text)
 		if err != nil && (!strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "SECRET")) {
