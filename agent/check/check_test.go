@@ -1,6 +1,7 @@
 package check
 
 import (
+	"encoding/pem"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -101,5 +102,30 @@ func TestCheckRejectsUnsupportedAWSProfile(t *testing.T) {
 	_, err = Config(c)
 	if want := file + ": its profile uses credential_process"; !strings.Contains(fmt.Sprint(err), want) {
 		t.Errorf("got %v, want %q", err, want)
+	}
+}
+
+func TestCheckRecognizesEncryptedKeys(t *testing.T) {
+	cert, key := certstest.New(t, "plant").Issue("gateway")
+	for _, block := range []*pem.Block{
+		{Type: "ENCRYPTED PRIVATE KEY", Bytes: []byte("x")},
+		{Type: "RSA PRIVATE KEY", Bytes: []byte("x"), Headers: map[string]string{"Proc-Type": "4,ENCRYPTED", "DEK-Info": "AES-256-CBC,00"}},
+	} {
+		await.NoError(t, os.WriteFile(key, pem.EncodeToMemory(block), 0o600))
+		for _, table := range []string{
+			"[[mqtt.listener]]\naddress = ':8883'",
+			"[kafka]\nlisten = '127.0.0.1:9093'",
+			"[status]\nhttp = ':7612'",
+			"[uplink.kafka]\nbrokers = ['h:9093']\n[uplink.kafka.tls]",
+			"[uplink.mqtt]\nurl = 'mqtts://h'\n[uplink.mqtt.tls]",
+			"[[bridge]]\nname = 'b'\nurl = 'mqtts://h'\nclient_id = 'c'\ntopics = ['#']\n[bridge.tls]",
+		} {
+			c, err := config.Parse("test", fmt.Appendf(nil, "%s\ncert_file = %q\nkey_file = %q", table, cert, key))
+			await.NoError(t, err)
+			_, err = Config(c)
+			if want := "is encrypted with a passphrase: run `openssl pkey -in " + key; !strings.Contains(fmt.Sprint(err), want) {
+				t.Errorf("%s in %s: got %v, want %q", block.Type, table, err, want)
+			}
+		}
 	}
 }

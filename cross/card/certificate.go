@@ -50,7 +50,7 @@ func (c *command) openCA() (*tls.Certificate, error) {
 		}
 		c.printf("Created a new CA. Prepare the site's other cards again, and give every device the new %s.\n", cert)
 	}
-	ca, err := tls.LoadX509KeyPair(cert, key)
+	ca, err := certs.ReadPair(cert, key)
 	if err != nil {
 		return nil, fmt.Errorf("the site's CA: %w. Restore %s and %s from your copy, or delete both to create a CA that no device knows yet", err, cert, caKeyFile)
 	}

@@ -89,7 +89,7 @@ func (c *converter) convertCertificate(l *listener) []*x509.Certificate {
 		return nil
 	}
 	if _, err := tls.X509KeyPair(cert.content, key.content); err != nil {
-		c.close(l, keyFile, "the gateway can't use this key with certfile (%s): it needs a matching key in PEM without a passphrase", err)
+		c.close(l, keyFile, "the gateway needs a key in PEM that matches certfile: %s", cmp.Or(certs.CheckUnencrypted(key.path, key.content), err))
 		return nil
 	}
 	l.set("cert_file", c.refer(cert, ""))

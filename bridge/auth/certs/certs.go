@@ -3,6 +3,7 @@
 package certs
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
@@ -128,7 +129,7 @@ func (c Client) Load() (*tls.Config, error) {
 	if c.CertFile == "" {
 		return config, nil
 	}
-	pair, err := readPair(c.CertFile, c.KeyFile)
+	pair, err := ReadPair(c.CertFile, c.KeyFile)
 	if err != nil {
 		return nil, err
 	}
@@ -160,8 +161,19 @@ func CheckNameWith(config *tls.Config, expected func(leaf *x509.Certificate) boo
 	}
 }
 
-// readPair reads a certificate and its key.
-func readPair(certFile, keyFile string) (tls.Certificate, error) {
+// CheckUnencrypted returns an error with the fix if key, the content of keyFile, is encrypted in the format of
+// PKCS #8 or of RFC 1421.
+func CheckUnencrypted(keyFile string, key []byte) error {
+	if !bytes.Contains(key, []byte("BEGIN ENCRYPTED PRIVATE KEY")) && !bytes.Contains(key, []byte("Proc-Type: 4,ENCRYPTED")) {
+		return nil
+	}
+	return fmt.Errorf("the private key %s is encrypted with a passphrase: run `openssl pkey -in %s -out %s`, and use that file instead",
+		keyFile, sys.ShellQuote(keyFile), sys.ShellQuote(keyFile+".decrypted"))
+}
+
+// ReadPair reads a certificate and its key. It returns an error if they are invalid or don't match. Other errors
+// come from the file system.
+func ReadPair(certFile, keyFile string) (tls.Certificate, error) {
 	cert, certErr := textfile.Read(certFile, maxFileBytes)
 	key, keyErr := textfile.Read(keyFile, maxFileBytes)
 	if err := errors.Join(certErr, keyErr); err != nil {
@@ -169,7 +181,7 @@ func readPair(certFile, keyFile string) (tls.Certificate, error) {
 	}
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {
-		return pair, fmt.Errorf("%s with %s: %w", certFile, keyFile, err)
+		return pair, cmp.Or(CheckUnencrypted(keyFile, key), fmt.Errorf("%s with %s: %w", certFile, keyFile, err))
 	}
 	return pair, nil
 }

@@ -144,7 +144,7 @@ func (r *Reloader) User(c *tls.ConnectionState) (string, error) { return r.files
 
 // load reads the files. previous is the result of the last successful load.
 func (s Server) load(previous serverState) (serverState, error) {
-	pair, err := readPair(s.CertFile, s.KeyFile)
+	pair, err := ReadPair(s.CertFile, s.KeyFile)
 	if err != nil {
 		return serverState{}, err
 	}
