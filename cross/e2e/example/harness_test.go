@@ -166,7 +166,12 @@ func startGateway(t *testing.T, config, data string) *rig.Process {
 
 // device returns a function that publishes a message and waits for its acknowledgment.
 func device(t *testing.T) func(topic, format string, args ...any) {
-	client := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://cistern:1883"))
+	return deviceAt(t, "cistern:1883")
+}
+
+// deviceAt is like device, for a gateway with another address than the example's.
+func deviceAt(t *testing.T, address string) func(topic, format string, args ...any) {
+	client := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + address))
 	wait := func(token mqtt.Token) {
 		if !token.WaitTimeout(await.Limit) || token.Error() != nil {
 			t.Errorf("no response from the gateway: %v", token.Error())
