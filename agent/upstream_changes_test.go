@@ -351,9 +351,12 @@ func TestClusterIsReplaced(t *testing.T) {
 	t.Run("paused, and dismissed", func(t *testing.T) {
 		k, g := start(t)
 		await.NoError(t, g.upstream.Drain.Pause(t.Context(), metadata.PartitionID{Stream: "mqtt"}, true))
-		g.end()
-		k.install("b")
-		g.restart(k.uplink())
+		g.restart(k.uplink() + "[status]\nreport = '1s'")
+		await.True(t, func() bool { return len(k.ends(metadata.StatusStream)) > 0 && g.Status().Uplink.ClusterID == "a" }, "the uplink")
+		before := k.ends(metadata.StatusStream)[0]
+		await.True(t, func() bool { return k.ends(metadata.StatusStream)[0] > before }, "a report")
+		// Only reports use the uplink now, and the new cluster accepts them. The next periodic refresh would be too late.
+		k.install("b", kfake.SeedTopics(1, metadata.StatusStream))
 		awaitLeftBehind(t, 2, true, g.Agent)
 		_, err := g.reporter.Dismiss(t.Context(), api.DismissRequest{})
 		await.NoError(t, err)

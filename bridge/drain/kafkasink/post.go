@@ -31,10 +31,13 @@ var postSettings = []kafka.Setting{
 // Post implements [drain.Poster]. The topic should be compacted, and is created that way. Post needs no
 // producer ID, because duplicates of the value are allowed. Use [drain.KindOf] to classify its errors.
 func (s *Sink) Post(ctx context.Context, topic, key string, value []byte) error {
+	connects := s.connects.Load()
 	err := s.post(ctx, topic, key, value)
 	if err != nil {
 		s.posts.Delete(topic) // a partition may have a new leader
-		s.uplink.RetryNow()   // an idle uplink sends little else that would reveal an outage
+	}
+	if err != nil || s.connects.Load() != connects {
+		s.uplink.RetryNow() // an idle uplink sends little else that would reveal an outage, or another cluster
 	}
 	return classifyProduce(s.withHint(err, requestInfo{topic: topic}))
 }

@@ -74,7 +74,8 @@ type Sink struct {
 	clock  upstreamClock
 
 	fallbacks          drain.Fallbacks
-	acceptsProducerIDs atomic.Bool // the cluster has stored a batch with a producer ID
+	acceptsProducerIDs atomic.Bool   // the cluster has stored a batch with a producer ID
+	connects           atomic.Uint32 // the number of connections that have been opened
 
 	// posts maps each topic name that Post has used to its postTarget. These topics are tracked separately,
 	// because problems with them must not stop the record senders.
@@ -114,7 +115,10 @@ func New(cfg Config) (*Sink, error) {
 		cfg.Now = time.Now
 	}
 	s := &Sink{cfg: cfg, dials: map[connKey]*dial{}, windows: map[connKey]*window{}}
-	cfg.Client.OnConnect = s.redialInterrupted
+	cfg.Client.OnConnect = func() {
+		s.connects.Add(1)
+		s.redialInterrupted()
+	}
 	s.client = kafka.New(cfg.Client)
 	s.old.leases = lease.NewLeases()
 	s.uplink.Init(cfg.Now, cfg.Logger, status.Uplink{Brokers: cfg.Client.Brokers})
