@@ -195,7 +195,7 @@ func (v *verifier) addReport(r *api.Report) {
 		s.addUnknown("", fmt.Sprintf("the report of %s has no space for %s", r.Gateway, human.Plural(d.MoreLogs, "more log")))
 	}
 	if slices.ContainsFunc(r.Warnings, func(w api.ActiveWarning) bool { return w.Code == api.RecordsMaybeLost }) {
-		s.addUnknown("", "the site has continued without a disk or a part of one (RECORDS_MAYBE_LOST), and records that were only there leave no gap")
+		s.addUnknown("", "the site warns of RECORDS_MAYBE_LOST, and records that were only on a missing disk would leave no gap")
 	}
 	for i := range d.Logs {
 		ledger := &d.Logs[i]
