@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/agent/api"
+	"cistern/bridge/status"
 	"cistern/cross/internal/fakekafka"
 	"cistern/gossip/base/await"
 )
@@ -119,12 +120,41 @@ stream = "alrams"
 filter = "reading/#"
 stream = "readings-6"
 `), 0o600))
+	s.enlargeTopic(file)
 	if out, err := s.Gateways[0].Run("config", "apply", file); err != nil {
 		s.t.Fatalf("%v\n%s", err, out)
 	}
 	s.awaitReady()
 	s.publish("alarm/1")
 	s.want(".alrams", "alarm/1")
+}
+
+// enlargeTopic takes the first step for more partitions, after it has seen that the second is refused without it.
+func (s *undoSite) enlargeTopic(config string) {
+	topic := s.name + ".readings"
+	_, err := admin(s.t, s.broker).CreateTopic(await.Context(s.t), 1, 1, nil, topic)
+	must(s.t, err)
+	awaitPartitions := func(n int) {
+		await.True(s.t, func() bool {
+			topics, _ := admin(s.t, s.broker).ListTopics(await.Context(s.t), topic)
+			return len(topics[topic].Partitions) == n
+		}, "%d partitions", n)
+	}
+	awaitPartitions(1)
+	must(s.t, s.Gateways[0].AwaitStatus(await.Context(s.t), func(d *api.Document) bool { return d.Uplink.State == status.UplinkUp }))
+	out, err := s.Gateways[0].Run("config", "apply", config)
+	command := regexp.MustCompile("`kafka-topics.sh (.*?)`").FindStringSubmatch(strings.Join(strings.Fields(fmt.Sprint(out, err)), " "))
+	if err == nil || command == nil {
+		s.t.Fatalf("got %v, want a refusal with a command:\n%s", err, out)
+	}
+	tool := "org.apache.kafka.tools.TopicCommand"
+	if strings.HasPrefix(libs.Version(), "2.") {
+		tool = "kafka.admin.TopicCommand"
+	}
+	if out, err := libs.Tool(await.Context(s.t), tool, strings.Fields(command[1])...).CombinedOutput(); err != nil {
+		s.t.Fatalf("%s: %v\n%s", command[0], err, out)
+	}
+	awaitPartitions(6)
 }
 
 func (s *undoSite) skipJunk() {

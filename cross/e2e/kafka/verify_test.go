@@ -259,3 +259,31 @@ func TestVerifyLiveFirstWithFailover(t *testing.T) {
 		t.Errorf("got %d overtaken, %d lost and %d duplicated records, want only overtaken ones", r.Reordered, r.Lost, r.Duplicated)
 	}
 }
+
+// After a reinstallation of Kafka, the site is complete again only once the command in its status has been run.
+func TestReinstalledCluster(t *testing.T) {
+	t.Parallel()
+	s := startOfflineSite(t, startBroker(t, nil), 3)
+	s.produce(0)
+	s.wantVerified("complete: 400 records")
+	s.broker.Kill()
+	s.broker = startBroker(t, nil)
+	s.store(0, "new", 10, 10)
+	s.reconnect()
+
+	var command []string
+	must(t, s.Gateways[1].AwaitStatus(await.Context(t), func(d *api.Document) bool {
+		command = regexp.MustCompile("lacks up to 400 records.*`(cistern drain replay.*?)`").FindStringSubmatch(fmt.Sprint(d.Health))
+		return command != nil
+	}))
+	awaitFleet := func(want string) {
+		await.True(t, func() bool {
+			out, _ := s.Gateways[0].Run("fleet", "--json")
+			return strings.Contains(out, want)
+		}, "%s in the fleet view", want)
+	}
+	awaitFleet("earlier records went to a previous Kafka cluster")
+	s.run(command[1])
+	awaitFleet(`"complete_up_to"`)
+	s.wantVerified("complete: 410 records")
+}

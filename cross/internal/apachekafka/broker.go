@@ -143,9 +143,6 @@ func (b *Broker) SetProperties(properties map[string]string) error {
 	return os.WriteFile(b.config(), b.render(), 0o644)
 }
 
-// clusterID is a UUID in Kafka's encoding.
-const clusterID = "Y2lzdGVybi1jZW50cmFsLQ"
-
 // format formats the data directory if it is new.
 func (b *Broker) format(ctx context.Context) error {
 	if b.quorum.zookeeper != nil {
@@ -154,7 +151,7 @@ func (b *Broker) format(ctx context.Context) error {
 	if _, err := os.Stat(filepath.Join(b.Data(), "meta.properties")); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	out, err := b.libs.Tool(ctx, "kafka.tools.StorageTool", "format", "-t", clusterID, "-c", b.config()).CombinedOutput()
+	out, err := b.libs.Tool(ctx, "kafka.tools.StorageTool", "format", "-t", b.quorum.clusterID, "-c", b.config()).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("formatting %s: %w\n%s", b.Data(), err, out)
 	}

@@ -1,6 +1,8 @@
 package apachekafka
 
 import (
+	"crypto/rand"
+	"encoding/base64"
 	"fmt"
 	"net"
 	"os"
@@ -15,10 +17,11 @@ import (
 type quorum struct {
 	controllers []string   // addresses, ordered by node ID
 	zookeeper   *zookeeper // nil for KRaft
+	clusterID   string     // for KRaft: a UUID in Kafka's encoding, which differs for each installation
 }
 
 func newQuorum(libs *Libs, dir string, brokers int) (*quorum, error) {
-	q := &quorum{}
+	q := &quorum{clusterID: base64.RawURLEncoding.EncodeToString([]byte(rand.Text()[:16]))}
 	for range brokers {
 		controller, err := loopback("")
 		if err != nil {
