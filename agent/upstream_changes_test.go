@@ -5,6 +5,7 @@ package agent
 import (
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -169,6 +170,17 @@ func TestMisplacedKeysAreReported(t *testing.T) {
 	}
 }
 
+func TestMisplacedKeysOfKafkaClients(t *testing.T) {
+	t.Parallel()
+	k := newManagedKafka(t, "a")
+	k.create("events", 12)
+	g := newEditedGateway(t, k.uplink()+"[kafka]\nlisten = '127.0.0.1:0'")
+	await.NoError(t, g.servers.CreateStream(t.Context(), metadata.DefaultStreamConfig("events"), "", netip.Addr{}))
+	g.fill(t, "events", "1")
+	k.awaitRecords("events", 1)
+	wantText(t, "status", strings.Join(g.Status().Uplink.Misplaced, ""), "writes to 1 of 12 partitions")
+}
+
 // The steps for more partitions work in the right order, and are refused in any other.
 func TestMorePartitions(t *testing.T) {
 	t.Parallel()
@@ -198,7 +210,7 @@ func TestMorePartitions(t *testing.T) {
 	wantRefusal(routedStream("one", 1), "")
 	wantRefusal(routedStream("six", 6), "")
 
-	cured := k.uplink() + "[[stream]]\nname = 'mqtt'\n" + routedStream("six", 6)
+	cured := k.uplink() + "[kafka]\nlisten = '127.0.0.1:0'\n[[stream]]\nname = 'mqtt'\n" + routedStream("six", 6)
 	g.restart(cured)
 	g.fill(t, "six", "2")
 	k.awaitRecords("mqtt", 7)

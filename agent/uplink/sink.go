@@ -51,7 +51,7 @@ func (u *Upstream) kafkaConfig() (kafkasink.Config, error) {
 	return kafkasink.Config{
 		Client: client, Site: u.config.Gateway.Site, Instance: u.cfg.InstanceID, Topic: k.Topic, StreamTopic: u.streamTopic, Mode: mode,
 		CreateTopics: k.CreateTopics, Partitions: u.topicPartitions, TargetOf: u.targetFor, State: state,
-		Routed: u.routedStreams, Checkpoints: u.checkpoints,
+		StreamsInUse: u.streamsInUse, Checkpoints: u.checkpoints,
 		Logger:       u.log,
 		RequestBytes: metadata.MaxBatchBytes, // some services close the connection after a request of 1 MiB
 	}, err
@@ -98,18 +98,27 @@ func (u *Upstream) topicPartitions(stream string) int32 {
 	return n
 }
 
-// routedStreams implements kafkasink.Config.Routed.
-func (u *Upstream) routedStreams() (routed []metadata.StreamConfig) {
-	for _, c := range u.config.Streams {
-		if !c.Drains() || !u.config.IsRouted(c.Name) {
-			continue
-		}
-		if !u.isCheck() { // the site's count holds, whatever the local config says
-			c.Partitions = cmp.Or(u.stream(c.Name).Partitions, c.Partitions)
-		}
-		routed = append(routed, c)
+// streamsInUse implements kafkasink.Config.StreamsInUse. A stream without routes counts if Kafka clients may write to it,
+// unless another stream has taken over its topic.
+func (u *Upstream) streamsInUse() (inUse []metadata.StreamConfig) {
+	all := u.config.Streams
+	if !u.isCheck() {
+		all = u.site.Streams() // its partition counts hold, whatever the local config says
 	}
-	return routed
+	for _, c := range all {
+		own, isDeclared := u.config.Stream(c.Name)
+		if !isDeclared {
+			own = c
+		}
+		topic := u.config.TopicOf(own)
+		takesOver := func(o metadata.StreamConfig) bool { return u.config.IsRouted(o.Name) && u.config.TopicOf(o) == topic }
+		isOpenToProducers := u.config.Kafka.Address != "" && (isDeclared || c.FromClient) && !metadata.IsReserved(c.Name)
+		mayGetRecords := u.config.IsRouted(c.Name) || (isOpenToProducers && !slices.ContainsFunc(u.config.Streams, takesOver))
+		if topic != "" && mayGetRecords {
+			inUse = append(inUse, c)
+		}
+	}
+	return inUse
 }
 
 // checkpoints implements kafkasink.Config.Checkpoints. A check knows only those of the logs on this disk.

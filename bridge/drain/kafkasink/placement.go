@@ -77,7 +77,7 @@ func (s *Sink) checkNewPlacement(p placement) error {
 	// One partition in a larger topic is how sites share a topic by default, so it only gets a note. That does not
 	// apply if the site has taken care to spread its keys.
 	spreadsKeys := func(c metadata.StreamConfig) bool { return c.Partitions > 1 && s.streamTopic(c.Name) == p.topic }
-	isOrdinary := p.stream.Partitions == 1 && !slices.ContainsFunc(s.cfg.Routed(), spreadsKeys)
+	isOrdinary := p.stream.Partitions == 1 && !slices.ContainsFunc(s.cfg.StreamsInUse(), spreadsKeys)
 	if !p.misplaces || isOrdinary {
 		return nil
 	}
@@ -85,10 +85,10 @@ func (s *Sink) checkNewPlacement(p placement) error {
 		ErrMisplacesKeys, p.stream.Name, p.used, p.partitions, p.topic)
 }
 
-// placements returns those of the routed streams that go to a topic, which must have partitions.
+// placements returns those of the streams in use that go to a topic, which must have partitions.
 func (s *Sink) placements(cluster string, topic kafka.Topic) (all []placement) {
 	checkpoints := s.cfg.Checkpoints()
-	for _, stream := range s.cfg.Routed() {
+	for _, stream := range s.cfg.StreamsInUse() {
 		if s.streamTopic(stream.Name) == topic.Name {
 			all = append(all, s.place(stream, cluster, topic, checkpoints))
 		}

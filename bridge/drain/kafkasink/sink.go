@@ -50,8 +50,8 @@ type Config struct {
 	// number mod n. It must return the same number on every gateway that may hold the partition's log. If
 	// nil, the partition's own number is used.
 	TargetOf func(p metadata.PartitionID) int64
-	// Routed returns the streams that receive messages from devices, and are drained. It may be nil.
-	Routed func() []metadata.StreamConfig
+	// StreamsInUse returns the drained streams that devices or Kafka clients write to. It may be nil.
+	StreamsInUse func() []metadata.StreamConfig
 	// Checkpoints returns the drain's encoded checkpoints, also for partitions that other gateways drain. It may be nil.
 	Checkpoints func() map[metadata.PartitionID][]byte
 	// State is gateway-local storage for what the sink has learned about topic retention, and for its leases. It may be nil.
@@ -105,8 +105,8 @@ func New(cfg Config) (*Sink, error) {
 	if cfg.Partitions == nil {
 		cfg.Partitions = func(string) int32 { return 1 }
 	}
-	if cfg.Routed == nil {
-		cfg.Routed = func() []metadata.StreamConfig { return nil }
+	if cfg.StreamsInUse == nil {
+		cfg.StreamsInUse = func() []metadata.StreamConfig { return nil }
 	}
 	if cfg.Checkpoints == nil {
 		cfg.Checkpoints = func() map[metadata.PartitionID][]byte { return nil }
