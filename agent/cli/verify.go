@@ -96,49 +96,19 @@ var outcomeErrors = map[verify.Outcome]error{
 // maxFindings is the number of findings that are listed for each site.
 const maxFindings = 20
 
-// splitSites chooses the sites to list, the worst first if there are too many. Those without reports come last,
-// because one forged record is enough to invent one.
-func splitSites(all []*verify.Site) (listed, unlisted []*verify.Site) {
-	if len(all) <= maxSites {
-		return all, nil
-	}
-	var sorted []*verify.Site
-	for _, isReported := range []bool{true, false} {
-		for _, outcome := range []verify.Outcome{verify.Faulty, verify.Unproven, verify.Complete} {
-			for _, s := range all {
-				if s.IsReported == isReported && s.Outcome == outcome {
-					sorted = append(sorted, s)
-				}
-			}
-		}
-	}
-	return sorted[:maxSites], sorted[maxSites:]
-}
-
 func showVerified(b *strings.Builder, p colors, r *verify.Result) {
-	name := func(s *verify.Site) string {
-		return cmp.Or(human.Printable(s.Name), "(no site)")
-	}
-	sites, unlisted := splitSites(r.Sites)
+	name := func(s *verify.Site) string { return cmp.Or(human.Printable(s.Name), "(no site)") }
 	t := table{left: []int{5}}
 	t.row("SITE", "RECORDS", "MISSING", "DUPLICATES", "OUT OF ORDER", "COMPLETE UP TO")
-	for _, s := range sites {
-		t.row(clip(name(s), maxSite), human.Count(s.Records), human.Count(s.Missing), human.Count(s.Duplicates), human.Count(s.OutOfOrder), completeText(s.Completeness, r.Time))
+	for _, s := range r.Sites {
+		t.row(name(s), human.Count(s.Records), human.Count(s.Missing), human.Count(s.Duplicates), human.Count(s.OutOfOrder), completeText(s.Completeness, r.Time))
 	}
 	t.write(b)
-	if len(unlisted) > 0 {
-		n := map[verify.Outcome]int{}
-		for _, s := range unlisted {
-			n[s.Outcome]++
-		}
-		writeLine(b, "and %s (%s faulty, %s unknown): --json lists all",
-			human.Plural(len(unlisted), "more site"), human.Count(n[verify.Faulty]), human.Count(n[verify.Unproven]))
-	}
-	for _, s := range sites {
+	for _, s := range r.Sites {
 		if len(s.Findings) == 0 && s.Replayed == 0 {
 			continue
 		}
-		fmt.Fprintf(b, "\n%s\n", p.bold(clip(name(s), screenWidth)))
+		fmt.Fprintf(b, "\n%s\n", p.bold(name(s)))
 		for i := range min(len(s.Findings), maxFindings) {
 			showFinding(b, &s.Findings[i], r.Time)
 		}

@@ -82,8 +82,6 @@ type Site struct {
 	fleet.Completeness
 	Findings []Finding `json:"findings"`
 
-	IsReported bool `json:"-"` // some report names it, and not only the headers of records
-
 	unknowns           map[[2]string]bool // the logs and reasons that addUnknown has added
 	hasDeadLetters     bool
 	deletedDeadLetters int64 // those that no finding has been attributed to yet
@@ -187,7 +185,6 @@ func (v *verifier) site(name string) *Site {
 
 func (v *verifier) addReport(r *api.Report) {
 	s := v.site(r.Site)
-	s.IsReported = true
 	d := &r.Delivery
 	s.hasDeadLetters = s.hasDeadLetters || d.HasDeadLetters
 	s.deletedDeadLetters += d.DeletedDeadLetters
