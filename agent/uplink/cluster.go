@@ -28,45 +28,44 @@ func (u *Upstream) canSettle(log *segstore.Log) bool {
 	return u.config.Uplink.Upstream() == config.UpstreamKafka && hasDrainer && isReplayed(p.Stream, "")
 }
 
-// leftBehind returns what the present cluster lacks of the logs that this gateway drains, and the cluster's ID.
-func (u *Upstream) leftBehind() (all map[metadata.PartitionID]status.LeftBehind, cluster string) {
-	all = map[metadata.PartitionID]status.LeftBehind{}
-	if u.Drain == nil {
-		return all, ""
-	}
-	cluster = u.sink.Uplink().ClusterID
+// leftBehind returns what the present cluster lacks of the logs that this gateway drains.
+func (u *Upstream) leftBehind() map[metadata.PartitionID]status.LeftBehind {
+	all := map[metadata.PartitionID]status.LeftBehind{}
 	for _, log := range u.store.Logs() {
 		if !u.drainsHere(log.Partition()) {
 			continue
 		}
-		if l, _ := u.ledger(log, cluster); l.LeftBehind.To > 0 {
+		if l, _ := u.ledger(log, u.sink.Uplink().ClusterID); l.LeftBehind.To > 0 {
 			all[log.Partition()] = l.LeftBehind
 		}
 	}
-	return all, cluster
+	return all
 }
 
 // dismissLeftBehind settles all that leftBehind returns.
 func (u *Upstream) dismissLeftBehind() (err error) {
-	all, cluster := u.leftBehind()
-	for p := range all {
-		err = errors.Join(err, u.Drain.Settle(p, cluster))
+	for p, b := range u.leftBehind() {
+		err = errors.Join(err, u.Drain.Settle(p, b.Cluster, 0))
 	}
 	return err
 }
 
-// settleReplayed settles the partitions for which a successful replay has sent all that was left behind and is still
-// stored. left and cluster are what leftBehind returned before the replay.
-func (u *Upstream) settleReplayed(c *replay.Config, left map[metadata.PartitionID]status.LeftBehind, cluster string) (err error) {
+// settleReplayed settles the stored records that were left behind, if a successful replay has covered them. Those that
+// retention has deleted stay until they are dismissed. left is what leftBehind returned before the replay.
+func (u *Upstream) settleReplayed(c *replay.Config, left map[metadata.PartitionID]status.LeftBehind) (err error) {
 	if c.Topic != "" || !c.Since.IsZero() || !c.Until.IsZero() {
 		return nil
 	}
 	for _, s := range c.Sources {
 		b := left[s.Log.Partition()]
-		isCovered := s.Begin <= b.To-b.Stored && b.To <= s.End
-		if b.Stored > 0 && isCovered {
-			err = errors.Join(err, u.Drain.Settle(s.Log.Partition(), cluster))
+		first := b.To - b.Stored
+		if b.Stored == 0 || s.Begin > first || s.End < b.To {
+			continue
 		}
+		if first == b.From {
+			first = 0
+		}
+		err = errors.Join(err, u.Drain.Settle(s.Log.Partition(), b.Cluster, first))
 	}
 	return err
 }

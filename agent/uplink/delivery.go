@@ -36,8 +36,11 @@ func (u *Upstream) delivery(d *api.Document, now time.Time) api.Delivery {
 		if oldest := u.oldestUndrained(log, now); isDrained && oldest.Before(upTo) {
 			upTo = oldest
 		}
-		if bytes > api.MaxLedgerBytes {
+		isReportFull := bytes > api.MaxLedgerBytes
+		if isReportFull {
 			out.MoreLogs++
+		}
+		if isReportFull && len(d.Uplink.LeftBehind) == 0 { // the usual case, in which thousands of ledgers need not be decoded
 			continue
 		}
 		l, ok := u.ledger(log, d.Uplink.ClusterID)
@@ -47,6 +50,9 @@ func (u *Upstream) delivery(d *api.Document, now time.Time) api.Delivery {
 		if l.LeftBehind.To > 0 && u.canSettle(log) {
 			d.Uplink.LeftBehind = append(d.Uplink.LeftBehind, l.LeftBehind)
 			out.LacksEarlier = out.LacksEarlier || l.LeftBehind.Unplanned
+		}
+		if isReportFull {
+			continue
 		}
 		if !isDrained {
 			keepRestOnSite(&l, log.HighWatermark())

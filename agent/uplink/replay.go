@@ -283,7 +283,7 @@ func (u *Upstream) replayLocal(ctx context.Context, r api.ReplayRequest, report 
 		Sink: linkedSink{u.sink, u}, Limiter: u.limiter, Envelope: u.config.Uplink.Envelope,
 		Paused: func(p metadata.PartitionID) bool { return drain.IsPaused(u.Cursors.Get(drain.StateKey(p))) },
 	}
-	left, cluster := u.leftBehind()
+	left := u.leftBehind()
 	for _, p := range r.Partitions {
 		source, err := u.replaySource(p)
 		if err != nil {
@@ -312,7 +312,7 @@ func (u *Upstream) replayLocal(ctx context.Context, r api.ReplayRequest, report 
 		return err
 	}
 	u.log.Info("replay is complete", "id", r.ID, "records", running.Progress().Records)
-	if err := u.settleReplayed(&c, left, cluster); err != nil { // failing would have the operator send them once more
+	if err := u.settleReplayed(&c, left); err != nil { // failing would have the operator send them once more
 		u.log.Warn("the warning about the replayed records stays until it is dismissed", "id", r.ID, "error", err)
 	}
 	return nil

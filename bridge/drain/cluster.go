@@ -21,7 +21,9 @@ type Cluster struct {
 type clusterHistory struct {
 	Address   uint32 `msgpack:"address,omitempty"`   // of the last attempt
 	Unplanned bool   `msgpack:"unplanned,omitempty"` // see status.LeftBehind
-	Settled   string `msgpack:"settled,omitempty"`   // the cluster's ID, after Drainer.Settle
+	// The last arguments of Drainer.Settle, until the cluster changes again.
+	Settled     string `msgpack:"settled,omitempty"`
+	SettledFrom int64  `msgpack:"settled_from,omitempty"`
 }
 
 // enter notes that the uplink leads to c, and reports whether the last attempt went to another cluster.
@@ -48,16 +50,16 @@ func (l *ledger) lastCluster() string {
 // It works on a copy of the ledger, since a partition that is paused or stopped has made no attempt at present yet.
 func (l ledger) leftBehind(present Cluster, log Log, drained int64) status.LeftBehind {
 	present.ID = cmp.Or(present.ID, l.lastCluster())
-	if l.Clusters.Settled == present.ID {
-		return status.LeftBehind{}
-	}
 	l.enter(present)
-	b := status.LeftBehind{Partition: log.Partition().String(), From: drained, Unplanned: l.Clusters.Unplanned}
+	b := status.LeftBehind{Partition: log.Partition().String(), Cluster: present.ID, From: drained, Unplanned: l.Clusters.Unplanned}
 	for _, d := range l.Destinations {
 		if d.Cluster != present.ID {
 			b.From = min(b.From, d.From)
 			b.To = max(b.To, min(cmp.Or(d.To, drained), drained))
 		}
+	}
+	if l.Clusters.Settled == present.ID {
+		b.To = min(b.To, l.Clusters.SettledFrom)
 	}
 	if b.From >= b.To {
 		return status.LeftBehind{}
@@ -66,16 +68,21 @@ func (l ledger) leftBehind(present Cluster, log Log, drained int64) status.LeftB
 	return b
 }
 
-// Settle ends the [status.LeftBehind] of a partition for the cluster with this ID, after an operator has replayed or
-// dismissed it. It returns an error if this drainer does not have the partition, or a wrapped error from State.PutSync.
-func (d *Drainer) Settle(p metadata.PartitionID, cluster string) error {
+// Settle removes the records from offset from on from a partition's [status.LeftBehind] in a cluster, after an operator has
+// replayed or dismissed them. from must be 0 if no others are left. It returns an error if this drainer does not have the
+// partition, or a wrapped error from State.PutSync.
+func (d *Drainer) Settle(p metadata.PartitionID, cluster string, from int64) error {
 	part, err := d.find(p)
 	if err != nil {
 		return err
 	}
 	return part.put(func() (undo func()) {
-		was := part.ledger.Clusters
-		part.ledger.Clusters = clusterHistory{Address: was.Address, Settled: cluster}
-		return func() { part.ledger.Clusters = was }
+		h := &part.ledger.Clusters
+		was := *h
+		part.ledger.enter(Cluster{ID: cluster, Address: d.cfg.Address})
+		h.Settled = cluster
+		h.SettledFrom = from
+		h.Unplanned = h.Unplanned && from > 0
+		return func() { *h = was }
 	})
 }

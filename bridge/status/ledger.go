@@ -69,6 +69,7 @@ const (
 // unless somebody has copied them.
 type LeftBehind struct {
 	Partition string `json:"partition"` // such as "mqtt/0"
+	Cluster   string `json:"-"`         // the present one's ID
 	From      int64  `json:"from"`
 	To        int64  `json:"to"`
 	Stored    int64  `json:"stored"` // the number of them that retention has not deleted yet

@@ -194,9 +194,10 @@ func (s *Sink) whyNotCreate(name string, mayCreate bool) string {
 	var used, created [][16]byte
 	for _, checkpoint := range s.cfg.Checkpoints() {
 		last, createdTopic := drain.LastTarget(checkpoint)
-		if last.Topic == name {
-			used = append(used, last.TopicID)
+		if last.Topic != name {
+			continue
 		}
+		used = append(used, last.TopicID)
 		if createdTopic != nil {
 			created = append(created, *createdTopic)
 		}
