@@ -21,6 +21,9 @@ type Append struct {
 	Admit func(epoch int32, base int64) error
 	// Delay is how long the batch may wait in order to share a commit with other batches.
 	Delay time.Duration
+	// Generation identifies the cluster generation in the metadata of the gateway that forwards the batch. Deliver sets it.
+	// It is 0 if the batch is local, or comes from an older version.
+	Generation int64
 	// Done is called exactly once, from an arbitrary goroutine, after BaseOffset and Err have been set. It
 	// must not block. Err is nil if the batch has been replicated as Acks requires. BaseOffset is -1 if the
 	// batch was a duplicate whose original offset is no longer known.

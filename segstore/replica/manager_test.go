@@ -77,6 +77,29 @@ func TestFailoverStoresBatchesOnce(t *testing.T) {
 	})
 }
 
+// A leader that was restored from an image has begun a generation of its own. It has also forgotten the batches that it
+// had stored, so it must not accept them from a gateway that has yet to learn of the restore.
+func TestBatchFromOtherGenerationIsRejected(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, _ := newFilledSite(t, 2, 1, 1, 1)
+		sender := site.follower()
+		one := (&fakeProducer{id: 7}).batch(t, 1)
+		deliverWith := func(salt uint64) error {
+			sender.m.mu.Lock()
+			sender.m.image = sender.m.image.Clone()
+			sender.m.image.Salt = salt
+			sender.m.mu.Unlock()
+			return sender.deliver(one, testPartition)
+		}
+		if err := deliverWith(42); !errors.Is(err, ErrNotLeader) {
+			t.Errorf("from another generation: got %v, want %v", err, ErrNotLeader)
+		}
+		if err := deliverWith(0); err != nil {
+			t.Errorf("from the leader's generation: got %v", err)
+		}
+	})
+}
+
 // A gateway loses leadership while its journal is syncing, and cannot fetch until it knows its synced end. It
 // must start following after the sync, even though there is no further metadata change.
 func TestPreviousLeaderFollowsAfterSlowSync(t *testing.T) {

@@ -25,11 +25,13 @@ func (m *Manager) Deliver(batches []*Append) {
 		case p == nil || p.Leader == metadata.NoNode: // p is nil if the local metadata is out of date
 			a.fail(ErrNoLeader)
 		case p.Leader == self:
+			a.Generation = 0 // it may have been forwarded before
 			ledHere = append(ledHere, a)
 		default:
 			if remote == nil {
 				remote = map[metadata.NodeID][]*Append{}
 			}
+			a.Generation = generationOf(image)
 			remote[p.Leader] = append(remote[p.Leader], a)
 		}
 	}
@@ -37,6 +39,21 @@ func (m *Manager) Deliver(batches []*Append) {
 	for node, list := range remote {
 		m.cfg.Peers.Produce(image.Members[node], list)
 	}
+}
+
+// generationOf returns an Append.Generation. It uses the salt, because copies of a disk reach the same generation number.
+func generationOf(image *metadata.Image) int64 { return int64(image.Salt | 1) }
+
+// isFromOtherGeneration reports whether a batch was forwarded by a gateway in another cluster generation. This gateway may
+// have been restored from an image since, and would not recognize a batch that it had stored before. The sender can
+// retry once it has the site's metadata, unless that shows it that its own logs have diverged.
+func (m *Manager) isFromOtherGeneration(a *Append) bool {
+	if a.Generation == 0 {
+		return false
+	}
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return a.Generation != generationOf(m.image)
 }
 
 // Produce appends batches to partitions that this gateway leads. Other gateways call it through [Service].
@@ -47,7 +64,7 @@ func (m *Manager) Produce(batches []*Append) {
 	groups := make([]*leaderGroup, 0, 4) // one per lane
 	for _, a := range batches {
 		l := m.local(a.Partition)
-		if l == nil {
+		if l == nil || m.isFromOtherGeneration(a) {
 			a.fail(ErrNotLeader)
 			continue
 		}

@@ -29,16 +29,24 @@ func (c *call) sort() {
 	})
 }
 
+// generationTag is the custom tagged field of a Produce request that holds replica.Append.Generation.
+const generationTag = 0x637b
+
 // encoder builds Produce requests. It reuses a request's memory once the request has been written.
 type encoder struct {
 	req        kmsg.ProduceRequest
 	partitions []kmsg.ProduceRequestTopicPartition
+	generation int64 // in the tags of req
 }
 
 func (e *encoder) request(batches []*replica.Append) *kmsg.ProduceRequest {
 	e.req.Acks = int16(metadata.AcksAll)
 	if len(batches) > 0 {
 		e.req.Acks = int16(requestAcks(batches[0].Acks))
+	}
+	if len(batches) > 0 && batches[0].Generation != e.generation {
+		e.generation = batches[0].Generation
+		setOffset(&e.req.UnknownTags, generationTag, e.generation)
 	}
 	e.req.TimeoutMillis = int32(ProduceWait.Milliseconds())
 	e.req.Topics = e.req.Topics[:0]

@@ -26,7 +26,7 @@ import (
 // result.
 func TestProduce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const partitions, each = 7, 40
+		const partitions, each, generation = 7, 40, -77
 		next := map[metadata.PartitionID]int{}
 		local, remote := startTLS(t, &service{produce: func(batches []*replica.Append) {
 			seen := map[metadata.PartitionID]bool{}
@@ -42,6 +42,9 @@ func TestProduce(t *testing.T) {
 				if want := requestAcks(acksOf(number(a))); a.Acks != want {
 					t.Errorf("got acks %d, want %d", a.Acks, want)
 				}
+				if a.Generation != generation {
+					t.Errorf("got generation %d, want %d", a.Generation, generation)
+				}
 			}
 			ackAll(batches)
 		}})
@@ -51,6 +54,7 @@ func TestProduce(t *testing.T) {
 			var batches []*replica.Append
 			for i := range partitions {
 				batches = append(batches, o.batch(fmt.Sprint("stream-", i%3), int32(i), acksOf(n), n))
+				batches[i].Generation = generation
 			}
 			p.Produce(remote, batches)
 		}

@@ -55,6 +55,7 @@ func newResults(timeout time.Duration) *results {
 // add registers a request and returns its valid batches for the caller to append.
 func (rs *results) add(in *kmsg.ProduceRequest, respond func(kmsg.Response)) (batches []*replica.Append) {
 	req := &request{respond: respond}
+	generation := getOffset(&in.UnknownTags, generationTag)
 	for _, t := range in.Topics {
 		req.pending += len(t.Partitions)
 	}
@@ -81,7 +82,7 @@ func (rs *results) add(in *kmsg.ProduceRequest, respond func(kmsg.Response)) (ba
 				continue
 			}
 			done := func(a *replica.Append) { rs.done(r, a) }
-			batches = append(batches, &replica.Append{Partition: r.partition(), Batch: p.Records, Acks: metadata.Acks(in.Acks), Done: done})
+			batches = append(batches, &replica.Append{Partition: r.partition(), Batch: p.Records, Acks: metadata.Acks(in.Acks), Generation: generation, Done: done})
 		}
 	}
 	return batches
