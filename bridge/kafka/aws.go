@@ -60,6 +60,9 @@ func parseAWSCredentials(text string) (aws.Auth, error) {
 			continue
 		}
 		key, value, _ := strings.Cut(line, "=")
+		if before, after, hasColon := strings.Cut(line, ":"); hasColon && len(before) < len(key) { // AWS's tools accept both
+			key, value = before, after
+		}
 		auth := profiles[name]
 		value = strings.TrimSpace(value)
 		switch key = strings.ToLower(strings.TrimSpace(key)); key {

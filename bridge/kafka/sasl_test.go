@@ -130,6 +130,7 @@ func TestParseAWSCredentials(t *testing.T) {
 		"[default]\ncredential_process = get SECRET\n[other]\n" + keys:              "uses credential_process",
 		"[default]\n" + keys + "credential_process = get SECRET":                    "uses credential_process",
 		"[default]\nrole_arn = x\nsource_profile = base\n[base]\n" + keys:           "uses role_arn",
+		"[default]\ncredential_process: get --profile=a":                            "uses credential_process",
 		"[profile a]\nweb_identity_token_file = x":                                  "uses web_identity_token_file",
 		"[profile a]\nsso_session = s\n[sso-session s]\nsso_region = x":             "uses sso_session",
 		"[profile a]\ncredential_process = x\n[b]\n" + keys:                         "several profiles",
