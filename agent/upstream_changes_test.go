@@ -356,6 +356,12 @@ func TestClusterIsReplaced(t *testing.T) {
 		g.restart(k.uplink())
 		awaitLeftBehind(t, 0, false, g.Agent)
 
+		k.delete("mqtt") // with the replayed records, which the drain does not resend by itself
+		g.restart(k.uplink())
+		awaitLeftBehind(t, 2, true, g.Agent)
+		k.awaitRecords("mqtt", 1)
+		awaitDrained(t, 3, g.Agent)
+
 		k.install("c")
 		g.fill(t, "mqtt", "newer")
 		awaitLeftBehind(t, 3, true, g.Agent)
@@ -377,6 +383,17 @@ func TestClusterIsReplaced(t *testing.T) {
 		wantText(t, "status", g.details(api.RecordsMaybeLost), "Retention has deleted them")
 		_, err = g.reporter.Dismiss(t.Context(), api.DismissRequest{})
 		await.NoError(t, err)
+		awaitLeftBehind(t, 0, false, g.Agent)
+	})
+	t.Run("retired stream", func(t *testing.T) {
+		k, g := start(t)
+		g.end()
+		k.install("b")
+		g.restart(k.uplink() + routedStream("next", 1))
+		awaitLeftBehind(t, 2, true, g.Agent)
+		_, err := g.replay(t.Context(), previous)
+		await.NoError(t, err)
+		k.awaitRecords("mqtt", 2)
 		awaitLeftBehind(t, 0, false, g.Agent)
 	})
 	t.Run("many partitions", func(t *testing.T) {

@@ -194,7 +194,7 @@ var Definitions = []Definition{
 		"`cistern verify` lists them. If a disk lost them, replace it. This warning stays until you run:", "cistern dismiss"},
 		Area: AreaRecords, Effect: EffectLost, Dismissible: true},
 	{Warning: Warning{RecordsMaybeLost, Warn, "some stored data is unaccounted for",
-		"First try to recover it, by a replay or by starting a gateway with a missing disk: see docs/guides/replace.md. If a disk is gone, repeat recent changes to users and ACLs. To accept the rest:", "cistern dismiss"},
+		"Recover what you can first: see docs/guides/replace.md. If a disk is missing, start a gateway with it, or else repeat recent changes to users and ACLs. To accept what remains missing:", "cistern dismiss"},
 		Area: AreaRecords, Effect: EffectMaybeLost, Dismissible: true},
 	{Warning: Warning{DataVolatile, Warn, "the data directory is temporary",
 		"Set data in [gateway] to a directory on a disk or a volume. Wait until the backlog is empty before you restart.", ""},

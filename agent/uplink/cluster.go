@@ -28,6 +28,15 @@ func (u *Upstream) canSettle(log *segstore.Log) bool {
 	return u.config.Uplink.Upstream() == config.UpstreamKafka && hasDrainer && isReplayed(p.Stream, "")
 }
 
+// awaitsReplay reports whether a log still has records that the present cluster lacks.
+func (u *Upstream) awaitsReplay(log *segstore.Log) bool {
+	if u.Drain == nil {
+		return false
+	}
+	l, _ := u.ledger(log, u.sink.Uplink().ClusterID)
+	return l.LeftBehind.Stored > 0
+}
+
 // leftBehind returns what the present cluster lacks of the logs that this gateway drains.
 func (u *Upstream) leftBehind() map[metadata.PartitionID]status.LeftBehind {
 	all := map[metadata.PartitionID]status.LeftBehind{}

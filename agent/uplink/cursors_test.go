@@ -287,6 +287,23 @@ func TestSavedCursors(t *testing.T) {
 	}
 }
 
+// `cistern check` reads a partition's target from the disk, also on a gateway that has nothing else to write.
+func TestSavedTarget(t *testing.T) {
+	disk := vfstest.NewPowerCut()
+	store, p := newStore(t, disk, 1), metadata.PartitionID{Stream: "s"}
+	image := metadata.NewImage()
+	image.Members[1] = metadata.Member{ID: 1, Name: "a"}
+	image.Streams[p.Stream] = &metadata.StreamState{Partitions: []metadata.PartitionState{{ISR: []metadata.NodeID{1}}}}
+	save(t, store, image)
+	c := drain.NewCursor(0)
+	c.Begin(time.Now(), drain.Target{Topic: "t"}, 0)
+	image.Drains[p] = metadata.Drain{Cursor: drain.EncodeCursor(c)}
+	save(t, store, image)
+	if got, _ := drain.LastTarget(openStore(t, disk.Crash(0, vfstest.Tear{})).State().Get(drain.StateKey(p))); got != c.Target {
+		t.Errorf("got target %v, want %v", got, c.Target)
+	}
+}
+
 // A gateway that has lost the quorum's file receives the site's history from the start. If it left the site at that moment
 // with an old cursor, it would lack the seed of its newest records, and send them under other IDs.
 func TestOlderImageKeepsSavedCursor(t *testing.T) {

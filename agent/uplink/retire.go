@@ -21,13 +21,14 @@ const RetiredGrace = 30 * time.Second
 // when a config declares it, or a late record arrives. If it were deleted, a gateway with an older config would
 // create it anew, and the other gateways would drain their logs again as orphans.
 type Retirer struct {
-	cursors *Cursors
-	cfg     Config
-	since   atomic.Pointer[map[string]time.Time] // the streams that were retired at the last Poll
+	cursors      *Cursors
+	cfg          Config
+	awaitsReplay func(*segstore.Log) bool
+	since        atomic.Pointer[map[string]time.Time] // the streams that were retired at the last Poll
 }
 
-func newRetirer(cfg Config, cursors *Cursors) *Retirer {
-	r := &Retirer{cfg: cfg, cursors: cursors}
+func newRetirer(cfg Config, cursors *Cursors, awaitsReplay func(*segstore.Log) bool) *Retirer {
+	r := &Retirer{cfg: cfg, cursors: cursors, awaitsReplay: awaitsReplay}
 	r.since.Store(new(map[string]time.Time))
 	return r
 }
@@ -100,7 +101,8 @@ func (r *Retirer) Image() *metadata.Image {
 }
 
 // Poll expires the records of retired streams, up to the offset that neededFrom returns for each log. A stream with
-// drain = false keeps its retention, since the site has the only copy. Call Poll every few seconds, from one goroutine.
+// drain = false keeps its retention, since the site has the only copy. So does a log with records that a new cluster lacks.
+// Call Poll every few seconds, from one goroutine.
 func (r *Retirer) Poll(neededFrom func(*segstore.Log) int64) {
 	image := r.cfg.Site.Image()
 	before := *r.since.Load()
@@ -121,7 +123,7 @@ func (r *Retirer) Poll(neededFrom func(*segstore.Log) int64) {
 		case hasBacklog(log):
 		case !retired:
 			r.cursors.writeSoon(p)
-		case hasRecords(log) && time.Since(at) >= RetiredGrace:
+		case hasRecords(log) && time.Since(at) >= RetiredGrace && !r.awaitsReplay(log):
 			log.ExpireReleased(neededFrom(log))
 		}
 	}

@@ -13,11 +13,11 @@ import (
 
 // SaveCursors saves the site's drain cursors in the store. If this gateway leaves the site or loses the
 // quorum's file, its drain resumes from them with the same producer IDs. The IDs are derived from the log's
-// seed, so a new seed is made durable immediately. before is the image from the previous call, or an empty
-// image; unchanged partitions are skipped.
+// seed, so a new seed is made durable immediately. So is a new target, which `cistern check` reads from the disk.
+// before is the image from the previous call, or an empty image; unchanged partitions are skipped.
 func SaveCursors(store *segstore.Store, gateway string, before, image *metadata.Image) error {
 	state := store.State()
-	hasNewSeed := false
+	mustSync := false
 	self, _ := image.Member(gateway)
 	for _, log := range store.Logs() {
 		p := log.Partition()
@@ -48,11 +48,13 @@ func SaveCursors(store *segstore.Store, gateway string, before, image *metadata.
 			cursor = drain.LearnSeed(cursor, partition.LeaderEpoch, logSeed(image, p))
 		}
 		if !bytes.Equal(state.Get(key), cursor) {
+			was, _ := drain.LastTarget(state.Get(key))
+			target, _ := drain.LastTarget(cursor)
 			state.Put(key, cursor)
-			hasNewSeed = hasNewSeed || lacksSeed || !saved
+			mustSync = mustSync || lacksSeed || !saved || target != was
 		}
 	}
-	if !hasNewSeed {
+	if !mustSync {
 		return nil
 	}
 	return store.SaveState()

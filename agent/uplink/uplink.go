@@ -110,7 +110,7 @@ func newUpstream(c Config) *Upstream {
 	o := &Upstream{cfg: c, config: c.File, store: c.Store, site: c.Site, log: c.Logger, dlq: new(dlq), replaying: make(chan struct{}, 1)}
 	o.Cursors = newCursors(c)
 	o.Orphans = newOrphans(c, o.Cursors, o)
-	o.Retirer = newRetirer(c, o.Cursors)
+	o.Retirer = newRetirer(c, o.Cursors, o.awaitsReplay)
 	return o
 }
 

@@ -2,6 +2,7 @@ package drain
 
 import (
 	"cmp"
+	"slices"
 
 	"cistern/bridge/status"
 	"cistern/gossip/metadata"
@@ -44,6 +45,23 @@ func (l *ledger) lastCluster() string {
 		return ""
 	}
 	return l.Destinations[len(l.Destinations)-1].Cluster
+}
+
+// unsettle makes the records that went to previous clusters count as left behind again, if some are still stored. It is
+// for a topic that was deleted along with their copies.
+func (f *flow) unsettle() {
+	start := f.log.StartOffset()
+	f.mu.Lock()
+	l := &f.ledger
+	isStored := func(d status.Destination) bool { return d.Cluster != l.lastCluster() && d.To > start }
+	wasSettled := l.Clusters.Settled != "" && slices.ContainsFunc(l.Destinations, isStored)
+	if wasSettled {
+		l.Clusters = clusterHistory{Address: l.Clusters.Address, Unplanned: true}
+	}
+	f.mu.Unlock()
+	if wasSettled {
+		f.saveLazily()
+	}
 }
 
 // leftBehind returns the part of log below drained that went to other clusters than present, or zero if there is none.

@@ -37,6 +37,9 @@ func (f *flow) locate(ctx context.Context, up Upstream) error {
 			return err
 		}
 	}
+	if f.cursor.Target.isRecreatedAs(up.Target) {
+		f.unsettle()
+	}
 	l := &lookup{partition: f.partition, up: up}
 	if f.cursor.IsOpened() && f.cursor.Target.isRecreatedAs(up.Target) {
 		if err := f.leaveDeletedTopic(ctx, l); err != nil {

@@ -65,7 +65,7 @@ func (s *Sink) explainTooSmall(p placement) (problem, fix string) {
 	problem = fmt.Sprintf("stream %q has %d partitions, but topic %q has %d, and those that are added after the stream's first record stay unused",
 		p.stream.Name, p.stream.Partitions, p.topic, p.partitions)
 	command := s.expandHint("`kafka-topics"+serverFlag+"--alter --topic {topic}", requestInfo{topic: p.topic})
-	return problem, fmt.Sprintf("first enlarge the topic, and then make this change: %s --partitions %d`", command, p.stream.Partitions)
+	return problem, fmt.Sprintf("enlarge the topic before you add the stream: %s --partitions %d`", command, p.stream.Partitions)
 }
 
 // checkNewPlacement returns ErrMisplacesKeys if a config change that leads to p should be refused.

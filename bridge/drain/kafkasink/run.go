@@ -40,6 +40,7 @@ func (s *Sink) Run(ctx context.Context) error {
 		}
 		isNew := s.hasNewTopic(cluster, ids)
 		if isNew {
+			s.posts.Clear()                                 // the next report may have to create its topic
 			s.uplink.SetState(status.UplinkConnecting, nil) // makes the drains look up their positions once it is up again
 		}
 		s.takeInterrupted() // the senders know better now

@@ -41,12 +41,12 @@ func (t *topics) names() []string {
 	return slices.Sorted(maps.Keys(t.states))
 }
 
-// created returns the topics that this process has created.
+// created returns the topics that this process has created, and that nobody has replaced since.
 func (t *topics) created() (names []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(t.states)) {
-		if t.states[name].created != nil {
+		if state := t.states[name]; state.created != nil && *state.created == state.limits.topic {
 			names = append(names, name)
 		}
 	}
