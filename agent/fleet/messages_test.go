@@ -208,7 +208,7 @@ var examples = []struct {
 		s.logged(incident.StateLost, 60, "the retained messages of the previous broker can't be read")
 	}},
 	{"events of last week", wholeSite, func(s state) {
-		for _, kind := range []incident.Kind{incident.DiskDamage, incident.TornCommit, incident.Duplicates, incident.StateLost, incident.MessagesMissed, incident.TaskFailed} {
+		for _, kind := range []incident.Kind{incident.DiskDamage, incident.TornCommit, incident.Duplicates, incident.StateLost, incident.MessagesMissed, incident.UpstreamLoss, incident.TaskFailed} {
 			s.logged(kind, 7*86400, "it failed")
 		}
 	}},

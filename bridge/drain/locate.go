@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"cistern/gossip/base/chans"
+	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
 )
 
@@ -547,11 +548,11 @@ func (f *flow) hasSentAfter(r flowState, lost []flowState) bool {
 // reportLost logs that the upstream has lost the acknowledged records [first, next), and triggers a check of
 // the other partitions.
 func (p *partition) reportLost(first, next int64) {
-	p.reportMissing(first, next, "the upstream lost records that it had acknowledged")
+	p.reportMissing(first, next, "the upstream lost records that it had acknowledged", incident.UpstreamLoss.Attr())
 }
 
-// reportMissing is like reportLost, with the finding to log.
-func (p *partition) reportMissing(first, next int64, finding string) {
+// reportMissing is like reportLost, with the finding to log and its attributes.
+func (p *partition) reportMissing(first, next int64, finding string, attrs ...any) {
 	p.clearLastAcked() // the cursor is about to move back, which the assertions otherwise forbid
 	if first >= next {
 		return
@@ -564,7 +565,7 @@ func (p *partition) reportMissing(first, next int64, finding string) {
 	case metadata.IsOrphan(p.id.Stream): // other logs hold the newer records and did not wait for these
 		p.reportDuplicates(from, end, DoubtResent)
 	}
-	p.logger.Error(finding+"; resending those that are still on disk", "first", first, "next", next)
+	p.logger.Error(finding+"; resending those that are still on disk", append(attrs, "first", first, "next", next)...)
 }
 
 // isOrphanedReplica reports whether the log is orphaned and was previously drained by a site.

@@ -3349,6 +3349,7 @@ components:
         - duplicates
         - state_lost
         - messages_missed
+        - upstream_loss
         - task_failed
     invariant.Rule:
       description: Rule names an assertion. It is used as a metric label, so it must never change.

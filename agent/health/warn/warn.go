@@ -74,6 +74,7 @@ var incidentCodes = map[incident.Kind]api.Code{
 	incident.Duplicates:     api.PossibleDuplicates,
 	incident.StateLost:      api.StateLost,
 	incident.MessagesMissed: api.StateLost,
+	incident.UpstreamLoss:   api.RecentFault,
 	incident.TaskFailed:     api.RecentFault,
 }
 

@@ -29,6 +29,7 @@ const (
 	Duplicates     Kind = "duplicates"      // records may be stored or drained twice
 	StateLost      Kind = "state_lost"      // sessions, users, retained messages, wills or group offsets are missing or stale
 	MessagesMissed Kind = "messages_missed" // messages did not reach a subscriber, or did not cross a bridge
+	UpstreamLoss   Kind = "upstream_loss"   // the upstream has lost records, by a restore or with its topic
 	TaskFailed     Kind = "task_failed"     // a background task failed, and no other warning reports it
 )
 
