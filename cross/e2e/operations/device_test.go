@@ -74,7 +74,11 @@ func drainAndShutDown(ctx context.Context, g *gateway) error {
 	if err := g.device.stop(); err != nil {
 		return err
 	}
-	if err := g.AwaitStatus(ctx, hasNoBacklog); err != nil {
+	isDrained := func(d *api.Document) bool {
+		g.w.createMissingTopic(ctx, d)
+		return hasNoBacklog(d)
+	}
+	if err := g.AwaitStatus(ctx, isDrained); err != nil {
 		return err
 	}
 	if err := g.shutDown(); err != nil {

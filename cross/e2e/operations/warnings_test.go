@@ -9,18 +9,25 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/twmb/franz-go/pkg/kadm"
+
 	"cistern/agent/api"
+	"cistern/cross/internal/fakekafka"
 	"cistern/gossip/quorum"
 )
 
 // followWarnings runs the commands that the gateway's warnings recommend to the operator.
 func (g *gateway) followWarnings(ctx context.Context) error {
-	if g.site == "" || !g.isOn {
+	if !g.isOn {
 		return nil
 	}
 	d, err := g.Status(ctx)
 	if err != nil {
 		return nil // it is starting or stopping
+	}
+	g.w.createMissingTopic(ctx, d)
+	if g.site == "" {
+		return nil
 	}
 	for _, a := range d.Health {
 		switch a.Code {
@@ -63,6 +70,21 @@ func (g *gateway) followWarnings(ctx context.Context) error {
 		g.removePreviousMembers(d.Site)
 	}
 	return nil
+}
+
+// createMissingTopic creates the topic if a gateway asks for that, because another site or an earlier disk had created it.
+func (w *walk) createMissingTopic(ctx context.Context, d *api.Document) {
+	if !slices.ContainsFunc(d.Health, func(a api.ActiveWarning) bool { return strings.Contains(a.Detail, "does not recreate it") }) {
+		return
+	}
+	client, err := fakekafka.NewReader(w.upstream.Address()).Client()
+	if err != nil {
+		return
+	}
+	defer client.Close()
+	if _, err := kadm.NewClient(client).CreateTopic(ctx, upstreamPartitions, -1, map[string]*string{"retention.ms": new("-1")}, stream); err == nil {
+		w.note("%s does not recreate the topic: kafka-topics.sh --create", d.Gateway.Name)
+	}
 }
 
 // isInLesserSite reports whether another site with the gateway's key has a majority and at least as many
