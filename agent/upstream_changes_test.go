@@ -291,6 +291,7 @@ func TestOnlyOwnTopicsAreRecreated(t *testing.T) {
 			sendAfter(func() { remove(k, "c") }, "unused") // this stream has never seen the administrator's topic
 			await.True(t, func() bool { return strings.Contains(g.details(api.DrainStopped), "unused/0") }, "the drain to stop")
 			wantText(t, "status", g.details(api.DrainStopped), "--create --topic mqtt")
+			await.True(t, func() bool { return strings.Contains(g.details(api.UpstreamAdvice), "mqtt/0 will have to wait") }, "the idle stream's note")
 			wantText(t, "check", g.checkTopics(toml), "does not recreate it")
 			if ends := k.ends("mqtt"); ends != nil {
 				t.Fatalf("the gateway has created the administrator's topic: %d", ends)

@@ -276,6 +276,9 @@ var examples = []struct {
 			s.p.Flows = []status.FlowStatus{{Lag: 1, State: status.DrainStopped, Reason: `no permission to write to topic "mqtt"`}}
 		}
 	}},
+	{"an idle stream's topic is gone", standalone, func(s state) {
+		s.p.Flows = []status.FlowStatus{{State: status.DrainStopped, Reason: `topic "mqtt" does not exist upstream`}}
+	}},
 	{"only gossip has the news", onlyG1, func(s state) { s.g2.DrainStopped, s.g2.HasDeadLetters = true, true }},
 	{"dead letters", standalone, func(s state) {
 		s.DLQ = &api.DLQ{Records: 3, Streams: map[string]int64{"mqtt": 3}, Key: "plant/camera", Reason: "MESSAGE_TOO_LARGE", Problem: eio}

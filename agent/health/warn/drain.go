@@ -121,11 +121,14 @@ func (c *check) checkDrain() {
 	outage := !up && now.Sub(c.Uplink.Since) >= minOutage
 	maybeSlow := c.BacklogTotal().Bytes > slowBytes
 	stalls := map[string]stall{}
-	var stopped human.Groups
+	var stopped, blocked human.Groups
 	for s, p := range c.Partitions() {
 		name := s.ID(p).String()
 		for _, f := range p.Flows {
 			if !hasWork(&f, p.HighWatermark) {
+				if f.State == status.DrainStopped { // for example by a deleted topic, whose records it would resend
+					blocked.Add(name, f.Reason)
+				}
 				continue
 			}
 			key := fmt.Sprintf("%s %d", name, f.Position) // stays the same if the flow is split
@@ -143,6 +146,9 @@ func (c *check) checkDrain() {
 	c.h.stalls = stalls
 	for reason, partitions := range stopped.All() {
 		c.raise(api.DrainStopped, "The records of %s can't be sent: %s.", human.Names(partitions), reason)
+	}
+	for reason, partitions := range blocked.All() {
+		c.raise(api.UpstreamAdvice, "The next records of %s will have to wait: %s.", human.Names(partitions), reason)
 	}
 }
 
