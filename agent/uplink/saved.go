@@ -51,7 +51,8 @@ func SaveCursors(store *segstore.Store, gateway string, before, image *metadata.
 			was, _ := drain.LastTarget(state.Get(key))
 			target, _ := drain.LastTarget(cursor)
 			state.Put(key, cursor)
-			mustSync = mustSync || lacksSeed || !saved || target != was
+			hasNewSeed := lacksSeed || !saved
+			mustSync = mustSync || hasNewSeed || target != was
 		}
 	}
 	if !mustSync {

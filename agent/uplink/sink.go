@@ -112,9 +112,10 @@ func (u *Upstream) streamsInUse() (inUse []metadata.StreamConfig) {
 		}
 		topic := u.config.TopicOf(own)
 		takesOver := func(o metadata.StreamConfig) bool { return u.config.IsRouted(o.Name) && u.config.TopicOf(o) == topic }
-		isOpenToProducers := u.config.Kafka.Address != "" && (isDeclared || c.FromClient) && !metadata.IsReserved(c.Name)
-		mayGetRecords := u.config.IsRouted(c.Name) || (isOpenToProducers && !slices.ContainsFunc(u.config.Streams, takesOver))
-		if topic != "" && mayGetRecords {
+		isTakenOver := slices.ContainsFunc(u.config.Streams, takesOver)
+		isForClients := (isDeclared || c.FromClient) && !metadata.IsReserved(c.Name)
+		mayHaveProducers := u.config.Kafka.Address != "" && isForClients && !isTakenOver
+		if topic != "" && (u.config.IsRouted(c.Name) || mayHaveProducers) {
 			inUse = append(inUse, c)
 		}
 	}
