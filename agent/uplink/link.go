@@ -98,9 +98,6 @@ func (u *Upstream) Share() (client.Dialer, *pace.Limiter) {
 	u.shared.mu.Lock()
 	defer u.shared.mu.Unlock()
 	u.shared.dialers = append(u.shared.dialers, d)
-	if uplink := &u.config.Uplink; uplink.BytesPerSecond == 0 && uplink.DailyBytes == 0 && len(uplink.Schedule) == 0 {
-		return d.Dial, nil // the upstream's ramp-up need not delay it
-	}
 	return d.Dial, u.limiter
 }
 

@@ -214,11 +214,13 @@ func (u *Upstream) backlog(log *segstore.Log, p *api.Partition, now time.Time) a
 // or for its response. It goes by their number and age, since a follower knows no more than that.
 func (u *Upstream) isLingering(uplink *status.Uplink, log *segstore.Log, p *api.Partition) bool {
 	const responseTime = 2 * time.Second
-	linger := u.config.Uplink.Linger
-	lingers := linger > 0 && uplink.Kind == config.UpstreamKafka && uplink.State == status.UplinkUp
+	if uplink.Kind != config.UpstreamKafka || uplink.State != status.UplinkUp {
+		return false
+	}
+	linger := u.Drain.Linger()
 	isDraining := slices.Contains([]string{"", status.DrainIdle, status.DrainActive}, p.State)
 	isTrickle := float64(p.Backlog.Records) <= drain.TrickleRate*(linger+responseTime).Seconds()
-	if !lingers || !isDraining || !isTrickle {
+	if linger == 0 || !isDraining || !isTrickle {
 		return false
 	}
 	age, ok := log.Age(p.HighWatermark - p.Backlog.Records)

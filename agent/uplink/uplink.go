@@ -164,6 +164,14 @@ func (u *Upstream) Poll() {
 	u.limiter.Poll()
 }
 
+// SetLimits applies the live options of [uplink].
+func (u *Upstream) SetLimits(c *config.Uplink) {
+	u.limiter.SetLimits(c.BytesPerSecond, c.DailyBytes, c.Schedule)
+	if u.Drain != nil {
+		u.Drain.SetLinger(c.Linger)
+	}
+}
+
 // flushTimeout leaves time for the last report within the limit for a stage of the shutdown.
 const flushTimeout = 5 * time.Second
 

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"cistern/bridge/drain/pace"
@@ -141,7 +142,8 @@ type Drainer struct {
 	beat   beat
 	jitter func(*retry.Backoff) time.Duration // returns the next backoff delay; the model test replaces it to be deterministic
 
-	lingerEnded chan struct{} // closed by EndLinger
+	lingerChanged chans.Watchers // woken by SetLinger and EndLinger
+	lingerEnded   atomic.Bool
 
 	mu         sync.Mutex
 	partitions map[metadata.PartitionID]*partition
@@ -161,15 +163,15 @@ type Drainer struct {
 func New(cfg Config) *Drainer {
 	cfg = cfg.withDefaults()
 	return &Drainer{
-		cfg:         cfg,
-		budget:      budget{max: cfg.BufferBytes, reserve: cfg.reserve()},
-		jitter:      (*retry.Backoff).Next,
-		partitions:  map[metadata.PartitionID]*partition{},
-		ups:         1, // the first attempts check the upstream anyway
-		retryNow:    make(chan struct{}),
-		lingerEnded: make(chan struct{}),
-		olderDone:   make(chan struct{}),
-		checkDue:    make(chan struct{}),
+		cfg:        cfg,
+		budget:     budget{max: cfg.BufferBytes, reserve: cfg.reserve()},
+		jitter:     (*retry.Backoff).Next,
+		partitions: map[metadata.PartitionID]*partition{},
+		ups:        1, // the first attempts check the upstream anyway
+		retryNow:   make(chan struct{}),
+		beat:       beat{interval: cfg.Linger},
+		olderDone:  make(chan struct{}),
+		checkDue:   make(chan struct{}),
 	}
 }
 

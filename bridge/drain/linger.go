@@ -5,7 +5,6 @@ import (
 	"sync"
 	"time"
 
-	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 )
 
@@ -24,21 +23,40 @@ const (
 
 // beat schedules the small batches of all flows, so that they share their requests. It is safe for concurrent use.
 type beat struct {
-	mu     sync.Mutex
-	at     time.Time // when small batches last left, or when those that are waiting will
-	rate   float64   // records sent per second at rateAt, averaged over about a second
-	rateAt time.Time
+	mu       sync.Mutex
+	interval time.Duration // Config.Linger, until SetLinger changes it
+	at       time.Time     // when small batches last left, or when those that are waiting will
+	rate     float64       // records sent per second at rateAt, averaged over about a second
+	rateAt   time.Time
+}
+
+// Linger returns the interval in effect.
+func (d *Drainer) Linger() time.Duration {
+	d.beat.mu.Lock()
+	defer d.beat.mu.Unlock()
+	return d.beat.interval
+}
+
+// SetLinger replaces Config.Linger. Records that are lingering wait no longer than the new interval.
+func (d *Drainer) SetLinger(interval time.Duration) {
+	d.beat.mu.Lock()
+	defer d.beat.mu.Unlock()
+	if interval != d.beat.interval {
+		d.beat.interval = interval
+		d.beat.at = time.Time{}
+		d.lingerChanged.Wake()
+	}
 }
 
 // next returns when a small batch may leave.
-func (b *beat) next(now time.Time, interval time.Duration) time.Time {
+func (b *beat) next(now time.Time) time.Time {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch since := now.Sub(b.at); {
-	case since >= interval:
+	case since >= b.interval:
 		b.at = now
 	case since >= 0:
-		b.at = b.at.Add(interval)
+		b.at = b.at.Add(b.interval)
 	}
 	return b.at
 }
@@ -60,7 +78,7 @@ func MayLinger(stream, lane string) bool {
 
 // mayLinger reports whether the attempt's small batches are subject to Config.Linger.
 func (a *attempt) mayLinger() bool {
-	savesBytes := a.d.cfg.Linger > 0 && !a.traits.Unbatched
+	savesBytes := a.d.Linger() > 0 && !a.traits.Unbatched
 	isLive := a.kind == Live && !a.aging.old
 	return savesBytes && isLive && MayLinger(a.id.Stream, a.d.cfg.LaneFor(a.id.Stream))
 }
@@ -68,23 +86,26 @@ func (a *attempt) mayLinger() bool {
 // linger updates lingerUntil for a batch of the given uncompressed size.
 func (a *attempt) linger(bytes int) {
 	now := time.Now()
-	interval := a.d.cfg.Linger
+	interval := a.d.Linger()
 	isTrickle := float64(bytes) < worthBytes*interval.Seconds() && a.d.beat.count(0) < TrickleRate*interval.Seconds()
 	switch {
 	case !isTrickle || !a.mayLinger() || a.isFlushing():
 		a.lingerUntil = time.Time{}
 	case a.lingerUntil.IsZero():
-		next := a.d.beat.next(now, interval)
+		next := a.d.beat.next(now)
 		if next.After(now) && now.Sub(a.sentAt) < pauseLingers*interval {
 			a.lingerUntil = next
 		}
 	}
 }
 
-// EndLinger sends the records that are lingering, and all later ones at once. It must be called at most once.
-func (d *Drainer) EndLinger() { close(d.lingerEnded) }
+// EndLinger sends the records that are lingering, and all later ones at once.
+func (d *Drainer) EndLinger() {
+	d.lingerEnded.Store(true)
+	d.lingerChanged.Wake()
+}
 
-func (a *attempt) isFlushing() bool { return a.flushTo > 0 || chans.IsReady(a.d.lingerEnded) }
+func (a *attempt) isFlushing() bool { return a.flushTo > 0 || a.d.lingerEnded.Load() }
 
 // startFlush ends the lingering at a shutdown. A backlog is left for the next start.
 func (a *attempt) startFlush() {

@@ -43,6 +43,28 @@ func TestLingerIsIntervalBetweenRequests(t *testing.T) {
 	})
 }
 
+// Records that wait for a long linger must not go on waiting for it after it has been lowered.
+func TestSetLinger(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b, first := startLingering(t, Config{})
+		b.respond(first)
+		b.SetLinger(10 * time.Minute)
+		b.log.grow(t, 1)
+		wantBases(t, "the first record after the change", b.respondAll(), 10)
+		b.log.grow(t, 1)
+		time.Sleep(time.Minute)
+		b.SetLinger(10 * time.Minute)
+		wantBases(t, "with the longer linger, and after a reload that changes nothing", b.sink.take())
+
+		b.SetLinger(2 * time.Second)
+		wantBases(t, "after lowering it", b.respondAll(), 20)
+		b.log.grow(t, 1)
+		wantBases(t, "within the new interval", b.sink.take())
+		time.Sleep(2 * time.Second)
+		wantBases(t, "after the new interval", b.respondAll(), 30)
+	})
+}
+
 func TestRecordsThatDoNotLinger(t *testing.T) {
 	for name, test := range map[string]struct {
 		config Config

@@ -679,7 +679,8 @@ func (a *attempt) run(ctx context.Context) error {
 			a.saveLazily() // the next acknowledgment may be hours away, and not every upstream can be asked for the position
 		}
 	}()
-	lingerEnded := a.d.lingerEnded
+	lingerChanged, stopWatching := a.d.lingerChanged.Watch()
+	defer stopWatching()
 	for {
 		if a.mustEnd && len(a.inFlight) == 0 {
 			return errCheckUpstream
@@ -711,8 +712,7 @@ func (a *attempt) run(ctx context.Context) error {
 		case <-a.memory():
 		case <-a.pacing.granted():
 		case <-a.wake.C:
-		case <-lingerEnded:
-			lingerEnded = nil
+		case <-lingerChanged:
 			a.lingerUntil = time.Time{}
 		case <-a.aging.timer.C:
 		case <-a.repairWait.ended:

@@ -154,8 +154,12 @@ func (b *Bridge) setConnected(connected bool) {
 	}
 }
 
-// reserve returns the limiter's reservation for a packet, once it is granted or ctx is canceled.
+// reserve returns the limiter's reservation for a packet, once it is granted or ctx is canceled. It is nil if there are
+// no limits.
 func (b *Bridge) reserve(ctx context.Context, c *conn, p *packet.Publish) (r *pace.Reservation, hasWaited bool) {
+	if !b.cfg.Limiter.HasLimits() {
+		return nil, false // the upstream's ramp-up need not delay a bridge
+	}
 	r = b.cfg.Limiter.Reserve(pace.Class{Lane: "bridge " + b.cfg.Name}, p.Size(c.version))
 	if chans.IsReady(r.Granted()) {
 		return r, false
@@ -328,7 +332,7 @@ func (b *Bridge) publishRetained(c *conn) {
 	})
 	mayRetain := c.mayRetain(time.Now())
 	// A flapping connection must not use up the upstream's budget.
-	withUnchanged := mayRetain && (b.cfg.Limiter == nil || time.Since(b.restoredAll) >= meteredRestoreInterval)
+	withUnchanged := mayRetain && (!b.cfg.Limiter.HasLimits() || time.Since(b.restoredAll) >= meteredRestoreInterval)
 	if withUnchanged {
 		b.restoredAll = time.Now()
 	}

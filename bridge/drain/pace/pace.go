@@ -95,10 +95,10 @@ type Config struct {
 // Limiter grants uplink bandwidth to the partitions of a gateway. It is safe for concurrent use, and starts
 // no goroutines other than those of its timers. A nil Limiter is always open.
 type Limiter struct {
-	cfg    Config
 	saving sync.Mutex // held while Config.Save runs
 
 	mu         sync.Mutex
+	cfg        Config // only SetLimits changes it
 	classes    map[Class]*class
 	classList  []*class // in order of first use
 	unused     float64  // bytes of the cap that no class used, up to BurstTime's worth
@@ -128,6 +128,30 @@ func New(c Config) *Limiter {
 	}
 	l.poll(now, true)
 	return l
+}
+
+// SetLimits replaces the fields of [Config] with these names. It applies to the batches that are waiting, too. The
+// bytes that were already sent today count toward a new budget.
+func (l *Limiter) SetLimits(bytesPerSecond, dailyBytes int64, schedule []Window) {
+	now := time.Now()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.poll(now, true) // the time up to now counts at the previous rate
+	l.cfg.BytesPerSecond = bytesPerSecond
+	l.cfg.DailyBytes = dailyBytes
+	l.cfg.Schedule = schedule
+	l.poll(now, true)
+	l.serve(now)
+}
+
+// HasLimits reports whether there is a cap, a daily budget or a schedule.
+func (l *Limiter) HasLimits() bool {
+	if l == nil {
+		return false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.cfg.BytesPerSecond > 0 || l.cfg.DailyBytes > 0 || len(l.cfg.Schedule) > 0
 }
 
 // Close saves the state. Afterwards the limiter neither grants nor saves.

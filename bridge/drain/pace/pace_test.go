@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"cistern/gossip/base/chans"
 )
 
 // sender sends batches of one class one after another, as a partition does.
@@ -48,6 +50,40 @@ func wantNear(t *testing.T, name string, got, want, tolerance float64) {
 	if got < want*(1-tolerance) || got > want*(1+tolerance) {
 		t.Errorf("%s: %.0f, want %.0f within %.0f %%", name, got, want, 100*tolerance)
 	}
+}
+
+// New limits apply at once, also to a batch that is waiting.
+func TestSetLimits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		noon := func() time.Time { return time.Date(2027, 1, 5, 12, 0, 0, 0, time.UTC) }
+		lim := New(Config{Now: noon})
+		defer lim.Close()
+		for _, rate := range []int64{1000, 100_000, 2000} {
+			lim.SetLimits(rate, 0, nil)
+			s := &sender{size: 100}
+			run(lim, time.Minute, s)
+			wantNear(t, "bytes in a minute", float64(s.sent), 60*float64(rate), 0.02)
+		}
+
+		night, _ := ParseWindow("02:00-05:00")
+		for name, closeIt := range map[string]func(){
+			"a cap":                  func() { lim.SetLimits(128, 0, nil); lim.Reserve(Class{}, 1<<20).Done() },
+			"a budget that is spent": func() { lim.SetLimits(0, 1<<20, nil) },
+			"a schedule":             func() { lim.SetLimits(0, 0, []Window{night}) },
+		} {
+			closeIt()
+			r := lim.Reserve(Class{}, 100)
+			time.Sleep(time.Second)
+			if chans.IsReady(r.Granted()) || !lim.HasLimits() {
+				t.Errorf("with %s: the batch was granted, or there are no limits", name)
+			}
+			lim.SetLimits(0, 0, nil)
+			if !chans.IsReady(r.Granted()) || lim.HasLimits() {
+				t.Errorf("after removing %s: the batch still waits, or there are limits", name)
+			}
+			r.Done()
+		}
+	})
 }
 
 // The cap holds both for small batches and for batches that take many seconds at that rate.
