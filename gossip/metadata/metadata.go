@@ -174,6 +174,11 @@ func (c StreamConfig) Replacing(old StreamConfig) StreamConfig {
 func (c StreamConfig) Safest(o StreamConfig) StreamConfig {
 	c.Acks = c.Acks.Stronger(o.Acks)
 	c.SiteOnly = c.SiteOnly && o.SiteOnly
+	return c.WithLongerRetention(o)
+}
+
+// WithLongerRetention returns c with those retention options of c and o that keep records longer.
+func (c StreamConfig) WithLongerRetention(o StreamConfig) StreamConfig {
 	c.DropUndrained = c.DropUndrained && o.DropUndrained
 	c.WhenFull = min(c.WhenFull, o.WhenFull)
 	c.RetentionTime = higherLimit(c.RetentionTime, o.RetentionTime)

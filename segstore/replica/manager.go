@@ -207,14 +207,21 @@ func (m *Manager) Registered(self metadata.NodeID, incarnation uint64) error {
 	m.mu.Lock()
 	m.self = self
 	m.incarnation = incarnation
-	image := m.image
 	m.mu.Unlock()
 	for _, l := range m.all() {
 		l.registered(incarnation)
 	}
+	return m.Reapply()
+}
+
+// Reapply applies the current image again, for when Config.EffectiveConfig has changed. Errors come from [Manager.Apply].
+func (m *Manager) Reapply() error {
 	m.applying.Lock()
 	m.applied = nil
 	m.applying.Unlock()
+	m.mu.RLock()
+	image := m.image
+	m.mu.RUnlock()
 	return m.Apply(image)
 }
 
