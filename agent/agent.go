@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"os"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -43,7 +44,9 @@ import (
 
 // Agent runs one gateway. It cannot be reused after it has stopped.
 type Agent struct {
-	config        config.Config
+	config        config.Config                 // from the start; never changed
+	live          atomic.Pointer[config.Config] // config with the current values of the live options
+	process       Process
 	siteConfigDir *siteconfig.Dir
 	version       string
 	started       time.Time
@@ -96,6 +99,12 @@ type Agent struct {
 	isReady atomic.Bool // all parts are running
 }
 
+// Process holds what a gateway shares with the process that runs it. Either field may be nil.
+type Process struct {
+	Hangups  <-chan os.Signal // each makes the gateway reload its config
+	LogLevel *slog.LevelVar   // follows the option log.level
+}
+
 // New returns an agent without a board or a site config. Nothing is opened until it runs.
 func New(c config.Config, version string, log *slog.Logger) *Agent {
 	c.Gateway.Name = datadir.Name(&c.Gateway)
@@ -111,10 +120,22 @@ func New(c config.Config, version string, log *slog.Logger) *Agent {
 		metrics:       metrics.NewSet(),
 		roster:        roster.New(c.Gateway.Name),
 	}
+	a.live.Store(&a.config)
 	a.log = a.incidents.Watch(bundle.KeepRecent(log, a.recent))
 	a.problems = mqtt.NewProblems(a.metrics, a.log)
 	a.warnings = &warn.Health{Log: a.log}
 	return a
+}
+
+// applyLive passes the live options of c to the parts that use them. It is the only way in which the config of a running
+// gateway changes. Errors come from the journal.
+func (a *Agent) applyLive(ctx context.Context, c *config.Config) error {
+	a.live.Store(c)
+	if level := a.process.LogLevel; level != nil {
+		_ = level.UnmarshalText([]byte(c.Log.Level)) // the config was checked
+	}
+	a.upstream.SetLimits(&c.Uplink)
+	return a.site.ReloadStreams(ctx)
 }
 
 // uplinkName returns the uplink's addresses for the log.

@@ -233,7 +233,7 @@ func TestAgentFeedsWatchdog(t *testing.T) {
 	a := newAgent(t, "")
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() { done <- Run(ctx, a.config, new(siteconfig.Dir), "test", a.log) }()
+	go func() { done <- Run(ctx, a.config, new(siteconfig.Dir), "test", a.log, Process{}) }()
 	await := func(want string) {
 		for {
 			switch state := next(); state {

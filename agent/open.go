@@ -109,6 +109,7 @@ func (a *Agent) openSite() (err error) {
 		Dir:        *datadir.ForSite(&a.config, a.store, a.log),
 		Version:    a.version,
 		Started:    a.started,
+		Live:       a.live.Load,
 		SiteConfig: a.siteConfigDir,
 		DiskQuota:  a.diskQuota,
 		Health:     a.warnings,
@@ -189,13 +190,16 @@ func (a *Agent) openBridges() (err error) {
 
 func (a *Agent) openRollouts() error {
 	a.rollouts = rollout.OpenSiteConfig(rollout.Gateway{
-		Config:  &a.config,
-		Store:   a.store,
-		Site:    a.site,
-		Preview: &check.Preview{Running: &a.config, Records: a.tailSource(), Upstream: a.upstream, Site: a.site, Sessions: a.sessions},
-		Time:    a.time,
-		Audit:   a.audit,
-		Logger:  a.log,
+		Config:    &a.config,
+		Live:      a.live.Load,
+		ApplyLive: a.applyLive,
+		Hangups:   a.process.Hangups,
+		Store:     a.store,
+		Site:      a.site,
+		Preview:   &check.Preview{Running: &a.config, Records: a.tailSource(), Upstream: a.upstream, Site: a.site, Sessions: a.sessions},
+		Time:      a.time,
+		Audit:     a.audit,
+		Logger:    a.log,
 	}, a.siteConfigDir, a.tables.Open)
 	return nil
 }
@@ -275,6 +279,7 @@ func (a *Agent) openServers() (err error) {
 func (a *Agent) openHealth() error {
 	c := health.Config{
 		File:       &a.config,
+		Live:       a.live.Load,
 		Version:    a.version,
 		InstanceID: a.instanceID,
 		Started:    a.started,

@@ -15,11 +15,9 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"os"
-	"os/signal"
 	"path/filepath"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -123,7 +121,6 @@ func exerciseRecords(t *testing.T, c *contract) {
 }
 
 func exerciseSiteConfig(t *testing.T, c *contract) {
-	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP) // the gateway sends it to itself to apply a change
 	a := newAgent(t, "")
 	dir, err := siteconfig.Open(a.config.Gateway.Data, func(config.Config) error { return nil })
 	await.NoError(t, err)

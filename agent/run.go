@@ -26,7 +26,7 @@ import (
 //
 // On process.ErrRestart it re-executes the binary in the same process, so that the service manager keeps
 // supervising it. Board failures only raise warnings.
-func Run(ctx context.Context, c config.Config, dir *siteconfig.Dir, version string, log *slog.Logger) error {
+func Run(ctx context.Context, c config.Config, dir *siteconfig.Dir, version string, log *slog.Logger, p Process) error {
 	inMemory, err := datadir.CheckVolatile(c.Gateway.Data)
 	if err := cmp.Or(datadir.CheckSize(&c), err); err != nil {
 		return err
@@ -35,6 +35,7 @@ func Run(ctx context.Context, c config.Config, dir *siteconfig.Dir, version stri
 	a := New(c, version, log)
 	a.inMemory = inMemory
 	a.siteConfigDir = dir
+	a.process = p
 	a.board = board.Open(c.Board) // before any other file; see board.Open
 	stopHeartbeat := a.heartbeat.Start(a.log)
 	err = listen.Guard(&a.config, func() error { return a.runWithBoard(ctx) }) // calls a.run

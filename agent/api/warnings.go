@@ -248,7 +248,7 @@ var Definitions = []Definition{
 		"Low voltage, heat and heavy writing shorten the life of an SD card.", ""},
 		Area: AreaGateway, One: "the hardware of %s is under stress"},
 	{Warning: Warning{ConfigInvalid, Warn, "the configuration needs a correction",
-		"Make the reported correction. ACL, certificate and password files are reloaded within seconds, but the local config needs a restart.", ""},
+		"Make the reported correction. ACL, certificate and password files are reloaded within seconds, but the local config needs a reload or a restart.", ""},
 		Area: AreaGateway, Private: true},
 	{Warning: Warning{CertificateExpiring, Warn, "a certificate expires soon",
 		"Replace the files with the new certificate and its key. New connections use it immediately, and existing ones stay open.", ""},

@@ -125,7 +125,7 @@ func checkStore(c *config.Config) (running bool, err error) {
 	}
 	defer store.Close()
 	if !c.IsSite() {
-		if err := datadir.ForSite(c, store, discard).PrepareStandalone(); err != nil {
+		if err := datadir.ForSite(c, store, discard).PrepareStandalone(false); err != nil {
 			return running, err
 		}
 	}

@@ -121,7 +121,7 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 	if err := change.Draft.Restore(change.Layers, &current.Config, &want.Config, change.File); err != nil {
 		return unchanged(err)
 	}
-	if err := previewChange(c, change); err != nil {
+	if _, err := previewChange(c, change); err != nil {
 		return err
 	}
 	out := c.OutOrStdout()

@@ -89,7 +89,7 @@ func printNotes(out io.Writer, c *config.Config, warnings []string, running, off
 		writeLine(&b, "Devices need a user. When the gateway runs, `cistern user add NAME` adds one.")
 	}
 	if running {
-		writeLine(&b, "The gateway is running. Most changes need a restart, some only a reload: see `cistern run --help`.")
+		writeLine(&b, "The gateway is running. A reload applies the options marked \"live\"; the others need a restart.")
 	}
 	var unchecked []string
 	if offline && c.Uplink.Upstream() != config.UpstreamNone {

@@ -52,13 +52,14 @@ func (cmd configCommand) build(c *cobra.Command) *cobra.Command {
 		if err := cmd.change(c, change, args); err != nil {
 			return unchanged(err)
 		}
-		if err := previewChange(c, change); err != nil {
+		restarts, err := previewChange(c, change)
+		if err != nil {
 			return err
 		}
 		if change.Next == nil {
 			return printf(c, "nothing to change: the site already has this config\n")
 		}
-		if change.File != "" || len(change.SideEffects) > 0 {
+		if change.File != "" || len(change.SideEffects) > 0 || restarts {
 			if err := confirmOnTerminal(c, "Roll this out to all gateways?"); err != nil {
 				return err
 			}
@@ -106,15 +107,15 @@ func (f *rolloutFlags) begin(c *cobra.Command) (change *configpush.Change, err e
 	return change, confirmUnsigned(c, change.Committed(), key)
 }
 
-// previewChange has the gateway validate the draft, and prints its effect.
-func previewChange(c *cobra.Command, change *configpush.Change) error {
+// previewChange has the gateway validate the draft, and prints its effect. It reports whether a gateway will restart.
+func previewChange(c *cobra.Command, change *configpush.Change) (restarts bool, err error) {
 	if err := change.Prepare(c.Context()); err != nil || change.Next == nil {
-		return unchanged(err)
+		return false, unchanged(err)
 	}
 	p := newColors(c.OutOrStdout())
-	own, others := change.Diff(c.Context())
-	text := cmp.Or(paintDiff(own, p), "No value changes on this gateway, only where it comes from.\n")
-	for _, o := range others {
+	preview := change.Preview(c.Context())
+	text := cmp.Or(paintDiff(preview.Diff, p), "No value changes on this gateway, only where it comes from.\n")
+	for _, o := range preview.Others {
 		if o.Err != nil {
 			text += fmt.Sprintf("The changes on %s are not known: %s\n", human.Printable(o.Gateway), human.Printable(o.Err.Error()))
 		} else {
@@ -124,7 +125,21 @@ func previewChange(c *cobra.Command, change *configpush.Change) error {
 	for _, effect := range change.SideEffects {
 		text += p.yellow("Warning: ") + human.Printable(effect) + "\n"
 	}
-	return printf(c, "%s", text)
+	restarts = len(preview.Restarting) > 0
+	if restarts {
+		text += p.yellow(reconnectNotice) + human.Printable(describeRestarts(&preview)) + "\n"
+	}
+	return restarts, printf(c, "%s", text)
+}
+
+const reconnectNotice = "Devices will be disconnected, and have to reconnect: "
+
+func describeRestarts(p *configpush.Preview) string {
+	verb := "restarts"
+	if len(p.Restarting) > 1 {
+		verb = "restart one at a time"
+	}
+	return fmt.Sprintf("%s %s, to apply %s.", human.Names(p.Restarting), verb, human.Names(p.NeedsRestart))
 }
 
 func paintDiff(diff string, p colors) string {

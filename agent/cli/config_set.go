@@ -12,16 +12,19 @@ import (
 const configSetHelp = `Set changes options on all gateways of a site, or on a standalone gateway. They
 override each gateway's local config.
 
-    $ cistern config set mqtt.max_keep_alive=1h uplink.bytes_per_second=64KiB
+    $ cistern config set stream.mqtt.retention=14d uplink.bytes_per_second=64KiB
     gateway-1: runs revision 1
     gateway-2: runs revision 1
     revision 1 is in effect on 2 gateways
 
-It prints the changes and rolls them out one gateway at a time, so devices can
-always connect to one of them. It then commits the change if the health check
-passes: whatever flowed from the devices to the upstream before must flow again.
-Otherwise every gateway rolls back automatically, after --timeout at the latest.
-If the change is meant to stop some traffic, add --force.
+It prints the changes and rolls them out one gateway at a time. Options that are
+marked "live" change while devices stay connected. For any other option, each
+gateway restarts; the command says so first, and asks on a terminal.
+
+It then commits the change if the health check passes: whatever flowed from the
+devices to the upstream before must flow again. Otherwise every gateway rolls
+back automatically, after --timeout at the latest. If the change is meant to
+stop some traffic, add --force.
 
 The options are the same as in the config file; ` + "`cistern config --all`" + ` prints
 them. Use stream.NAME.OPTION for a stream's option. If an option refers to a

@@ -55,6 +55,9 @@ func newConfigShow() *cobra.Command {
 			}
 			shown.Options = slices.DeleteFunc(shown.layers.Options(all), func(o config.Option) bool { return o.Value == nil })
 			return printResult(c, shown, func(b *strings.Builder, _ colors, s *shownConfig) {
+				if keys := s.layers.NeedsRestart; len(keys) > 0 {
+					fmt.Fprintf(b, "# Not in effect until the gateway restarts: %s\n", human.Printable(strings.Join(keys, ", ")))
+				}
 				s.writeHeader(b)
 				b.WriteString(config.Format(s.layers.Options(all), formatOrigin, config.Option.IsDefault))
 			})

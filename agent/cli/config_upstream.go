@@ -66,6 +66,9 @@ func (f *viaUpstreamFlags) send(c *cobra.Command, gateway *gatewayFlags, req *si
 	if err != nil {
 		return err
 	}
+	if !req.IsLive() {
+		writeLine(c.OutOrStdout(), "%sthe gateways restart one at a time, unless only live options change.", reconnectNotice)
+	}
 	if err := submit(c.Context(), upstream, command, f.delivery.wait > 0); err != nil {
 		return err
 	}

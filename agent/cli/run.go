@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"os"
 	"runtime"
-	"strings"
 	"syscall"
 
 	"github.com/spf13/cobra"
@@ -49,10 +48,10 @@ Signals:
     SIGTERM, SIGINT   (Ctrl-C) Stop: acknowledge the messages being written to
                       disk, and save the drain's position. A second signal exits
                       immediately. No acknowledged message is lost.
-    SIGHUP            Reload the config. Log level, users and client
-                      certificates change immediately. The log lists the changes
-                      that need a restart. The gateway keeps running, even if
-                      the signal comes from a terminal that was closed.
+    SIGHUP            Reload the config, and apply the options that are marked
+                      "live". The log and "cistern status" name the changes that
+                      need a restart. The gateway keeps running, even if the
+                      signal comes from a terminal that was closed.
 
 The log goes to stderr. In a systemd service use Type=notify. The package's
 service exits with status 78 if it yields a port to another process.
@@ -99,9 +98,8 @@ func newRun() *cobra.Command {
 			return explainStart(err, gateway)
 		}
 		log, level := newLog(c.ErrOrStderr(), conf.Log)
-		r := &reloader{hangups: hangups, gateway: gateway, dir: dir, running: conf, level: level, log: log}
-		go r.run()
-		return explainStart(agent.Run(c.Context(), conf, dir, fullVersion(), log), gateway)
+		err = agent.Run(c.Context(), conf, dir, fullVersion(), log, agent.Process{Hangups: hangups, LogLevel: level})
+		return explainStart(err, gateway)
 	})
 }
 
@@ -141,51 +139,4 @@ func newLog(w io.Writer, c config.Log) (*slog.Logger, *slog.LevelVar) {
 	level := new(slog.LevelVar)
 	_ = level.UnmarshalText([]byte(c.Level)) // the config was checked
 	return slog.New(slog.NewTextHandler(w, &slog.HandlerOptions{Level: level})), level
-}
-
-// reloader reads the config again after each SIGHUP.
-type reloader struct {
-	hangups <-chan os.Signal
-	gateway *gatewayFlags
-	dir     *siteconfig.Dir
-	running config.Config // with which the gateway was started
-	level   *slog.LevelVar
-	log     *slog.Logger
-}
-
-// run reloads until the channel is closed.
-func (r *reloader) run() {
-	for range r.hangups {
-		r.reload()
-	}
-}
-
-// reload applies the changes that need no restart, and logs the options that do need one. An invalid config
-// changes nothing.
-func (r *reloader) reload() {
-	if r.gateway.config == "" && r.dir.State().InEffect() == nil {
-		r.log.Info("SIGHUP ignored: the gateway runs without a config file")
-		return
-	}
-	next, err := r.dir.Reload()
-	if err == nil {
-		_, err = check.Config(next) // `cistern status` shows the warnings
-	}
-	if err != nil {
-		for _, line := range strings.Split(err.Error(), "\n") {
-			r.log.Error("SIGHUP: the config has errors; nothing was changed", "error", line)
-		}
-		return
-	}
-	_ = r.level.UnmarshalText([]byte(next.Log.Level)) // the config was checked
-	var later []string
-	for _, key := range r.running.Changes(&next) {
-		if key != "log.level" && !r.running.IsReloaded(key, &next) {
-			later = append(later, key)
-		}
-	}
-	r.log.Info("SIGHUP: log level, users and client certificates were read again", "level", next.Log.Level)
-	if len(later) > 0 {
-		r.log.Warn("SIGHUP: these changes need a restart", "keys", strings.Join(later, ", "))
-	}
 }

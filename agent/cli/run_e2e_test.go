@@ -108,8 +108,8 @@ listener = []
 
 	log.find("cistern starts")
 	hangup()
-	if line := log.find("SIGHUP"); !strings.Contains(line, "were read again") {
-		t.Errorf("after a SIGHUP without changes: got %s, want %q", line, "were read again")
+	if line := log.find("SIGHUP"); !strings.Contains(line, "are applied") {
+		t.Errorf("after a SIGHUP without changes: got %s, want %q", line, "are applied")
 	}
 	g.write("c.toml", text+"[log]\nlevel = 'debug'\n[storage]\nmax_bytes = '1GiB'\n")
 	hangup()

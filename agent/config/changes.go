@@ -3,9 +3,12 @@ package config
 import (
 	"fmt"
 	"maps"
+	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
+
+	"cistern/gossip/metadata"
 )
 
 // values returns every option's value, keyed by a path such as stream[1].commit_window.
@@ -36,11 +39,44 @@ func collect(all map[string]reflect.Value, path string, v reflect.Value) {
 	}
 }
 
-// Changes returns the sorted options that differ between c and next, both of which must come from Load. An
-// option also counts as changed if the file it names was modified, provided that the file is only read at
-// startup or is a password or CA file of [uplink].
+// namedValues is like values, with paths such as stream[alarms].retention, because the order of the streams has no meaning.
+func (c *Config) namedValues() map[string]reflect.Value {
+	all := c.values()
+	maps.DeleteFunc(all, func(key string, _ reflect.Value) bool { return strings.HasPrefix(key, "stream[") })
+	for i := range c.Streams {
+		collect(all, "stream["+c.Streams[i].Name+"]", reflect.ValueOf(&c.Streams[i]).Elem())
+	}
+	return all
+}
+
+// withAuditStream returns a copy of c with its own list of streams, which includes the audit log.
+func (c *Config) withAuditStream() *Config {
+	out := *c
+	out.Streams = slices.Clone(c.Streams)
+	if audit, _ := c.Stream(metadata.AuditStream); !slices.Contains(c.Streams, audit) {
+		out.Streams = append(out.Streams, audit)
+	}
+	return &out
+}
+
+// WithLive returns a copy of c that has the values of next for all live options: see [IsLive]. That is the config of a gateway
+// that was started with c and has reloaded next.
+func (c *Config) WithLive(next *Config) *Config {
+	live := c.withAuditStream()
+	values := live.namedValues()
+	for key, value := range next.withAuditStream().namedValues() {
+		if own, exists := values[key]; exists && IsLive(key) {
+			own.Set(value)
+		}
+	}
+	live.Uplink.Schedule = next.Uplink.Schedule // derived from a live option
+	return live
+}
+
+// Changes returns the sorted options that differ between c and next, both of which must come from Load. An option also counts
+// if the file that it names was modified, unless the gateway follows such changes.
 func (c *Config) Changes(next *Config) (keys []string) {
-	before, after := c.values(), next.values()
+	before, after := c.withAuditStream().namedValues(), next.withAuditStream().namedValues()
 	all := maps.Clone(before)
 	maps.Copy(all, after)
 	for key := range all {
@@ -49,7 +85,9 @@ func (c *Config) Changes(next *Config) (keys []string) {
 		switch {
 		case !oldValue.IsValid() || !newValue.IsValid(): // a list entry was added or removed
 			keys = append(keys, key[:strings.LastIndexByte(key, ']')+1])
-		case !reflect.DeepEqual(oldValue.Interface(), newValue.Interface()) || c.stamps[key] != next.stamps[key]:
+		case !reflect.DeepEqual(oldValue.Interface(), newValue.Interface()):
+			keys = append(keys, key)
+		case c.stamps[key] != next.stamps[key] && !c.followsFile(key, oldValue.String()):
 			keys = append(keys, key)
 		}
 	}
@@ -57,8 +95,14 @@ func (c *Config) Changes(next *Config) (keys []string) {
 	return slices.Compact(keys)
 }
 
-// IsReloaded reports whether key names the same [uplink] file in c and next. A running gateway picks up
-// changes to such a file.
-func (c *Config) IsReloaded(key string, next *Config) bool {
-	return strings.HasPrefix(key, "uplink.") && IsFileOption(key) && c.values()[key].Equal(next.values()[key])
+// NeedsRestart returns those Changes for which a gateway that was started with c must restart.
+func (c *Config) NeedsRestart(next *Config) []string {
+	return slices.DeleteFunc(c.Changes(next), IsLive)
+}
+
+// followsFile reports whether a running gateway picks up changes to a stamped file. It does for the files of [uplink]. If
+// those come from the site config, it restarts anyway, because only a new connection tests them during the rollout.
+func (c *Config) followsFile(key, path string) bool {
+	isFromSiteConfig := filepath.Dir(path) == filepath.Join(c.Gateway.Data, SiteConfigDir)
+	return strings.HasPrefix(key, "uplink.") && !isFromSiteConfig
 }

@@ -28,6 +28,12 @@ brokers = ["a:9092"]
 ca_file = "ca.pem"
 cert_file = "cert.pem"
 key_file = "cert.key"
+[[bridge]]
+name = "b"
+url = "mqtts://b"
+client_id = "b"
+topics = ["x"]
+tls.ca_file = "bridge.pem"
 `
 	dir := t.TempDir()
 	write := func(name, text string) string {
@@ -35,7 +41,7 @@ key_file = "cert.key"
 		await.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 		return path
 	}
-	for _, name := range []string{"users", "ca.pem", "cert.pem", "cert.key", "other.pem"} {
+	for _, name := range []string{"users", "ca.pem", "cert.pem", "cert.key", "other.pem", "bridge.pem"} {
 		write(name, name)
 	}
 	load := func(text string) *Config {
@@ -54,14 +60,16 @@ key_file = "cert.key"
 		"a value in a list": {"1884", "1885", "mqtt.listener[0].address"},
 		"a list":            {`["a:9092"]`, `["a:9092", "b:9092"]`, "uplink.kafka.brokers"},
 		"two options":       {`name = "g"`, "name = 'h'\nsite = 's'", "gateway.name gateway.site"},
-		"a stream":          {`name = "mqtt"`, "name = 'mqtt'\npartitions = 3", "stream[0].partitions"},
+		"a stream":          {`name = "mqtt"`, "name = 'mqtt'\npartitions = 3", "stream[mqtt].partitions"},
+		"a new stream":      {"[[stream]]", "[[stream]]\nname = 'a'\n[[stream]]", "stream[a]"},
+		"the audit log":     {"[[stream]]", "[[stream]]\nname = 'cistern.audit'\nretention = '1d'\n[[stream]]", "stream[cistern.audit].retention"},
 		"another file":      {"ca.pem", "other.pem", "uplink.kafka.tls.ca_file"},
 	} {
 		if got := strings.Join(first.Changes(load(strings.Replace(text, tc.old, tc.new, 1))), " "); got != tc.want {
 			t.Errorf("%s: got %q, want %q", name, got, tc.want)
 		}
 	}
-	for file, want := range map[string]string{"users": "", "cert.pem": "", "cert.key": "", "ca.pem": "uplink.kafka.tls.ca_file"} {
+	for file, want := range map[string]string{"users": "", "cert.pem": "", "cert.key": "", "ca.pem": "", "bridge.pem": "bridge[0].tls.ca_file"} {
 		later := time.Now().Add(time.Hour)
 		await.NoError(t, os.Chtimes(filepath.Join(dir, file), later, later))
 		if got := strings.Join(first.Changes(load(text)), " "); got != want {
@@ -69,8 +77,43 @@ key_file = "cert.key"
 		}
 		first = load(text)
 	}
-	const key = "uplink.kafka.tls.ca_file"
-	if !first.IsReloaded(key, load(text)) || first.IsReloaded(key, load(strings.Replace(text, "ca.pem", "other.pem", 1))) {
-		t.Error("want the same file to be reloaded and a different file to need a restart")
+}
+
+// A reload takes every live option, whatever the order of the streams, and nothing else.
+func TestWithLive(t *testing.T) {
+	parse := func(text string) *Config {
+		c, err := Parse("f.toml", []byte(text))
+		await.NoError(t, err)
+		return &c
+	}
+	const before = "[[stream]]\nname = 'a'\n[[stream]]\nname = 'b'\n"
+	const live = `log.level = "debug"
+uplink = { linger = "9s", bytes_per_second = "1MiB", daily_bytes = "1GiB", schedule = ["02:00-05:00"] }
+[[stream]]
+name = "cistern.audit"
+retention = "1d"
+[[stream]]
+name = "b"
+[[stream]]
+name = "a"
+retention = "1h"
+retention_bytes = "1GiB"
+drop_undrained = true
+when_full = "drop_oldest"
+`
+	started := parse(before)
+	next := parse("mqtt.max_keep_alive = '1h'\n" + live + "codec = 'zstd'\n[[stream]]\nname = 'c'\n")
+	reloaded := started.WithLive(next)
+	if got := reloaded.Changes(parse(live)); len(got) > 0 || len(reloaded.Uplink.Schedule) != 1 {
+		t.Errorf("after the reload, %q are wrong, and the schedule is %v", got, reloaded.Uplink.Schedule)
+	}
+	if got := started.Changes(parse(before)); len(got) > 0 {
+		t.Errorf("the reload has changed %q in the config from the start", got)
+	}
+	if got, want := strings.Join(started.NeedsRestart(next), " "), "mqtt.max_keep_alive stream[a].codec stream[c]"; got != want {
+		t.Errorf("NeedsRestart: got %q, want %q", got, want)
+	}
+	if got := started.NeedsRestart(parse(before + "[[stream]]\nname = 'c.retention'\n")); len(got) != 1 {
+		t.Errorf("a stream that is named like a live option: got %q, want it to need a restart", got)
 	}
 }

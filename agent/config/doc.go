@@ -17,7 +17,7 @@
 // To add an option, add a line to sample.toml and a struct field tagged with the option's name, either in
 // config.go, site.go or uplink.go, or in the package that uses it (see mqtt.Limits). Constraints that span
 // several options go in validate.go. If the site config must not set the option, declare its [Scope] in
-// sample.toml.
+// sample.toml. If it can change without a restart, mark it "live" there, and apply it in agent.Agent.applyLive.
 //
 // An option exists only if a task in the guides or the Mosquitto import can't be done without it, if it is one
 // of Kafka's own concepts, or if you can name a site that can't work without it. Any other value is a

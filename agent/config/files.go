@@ -43,8 +43,7 @@ func (f *namedFile) mayComeFromMosquitto() bool {
 }
 
 // isStamped reports whether Changes detects modifications to the file. Most of these files are only read at
-// startup. The password and CA files of [uplink] are reloaded, but changing them through the site config
-// still restarts the gateway, because only a new connection tests them during the rollout.
+// startup; for the others, see followsFile.
 func (f *namedFile) isStamped() bool {
 	serverFile := strings.HasPrefix(f.key, "mqtt.") || strings.HasPrefix(f.key, "kafka.") || strings.HasPrefix(f.key, "status.")
 	keyPairFile := strings.HasSuffix(f.key, ".cert_file") || strings.HasSuffix(f.key, "tls.key_file")

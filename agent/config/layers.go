@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"path/filepath"
 	"reflect"
 	"slices"
 	"strconv"
@@ -50,6 +51,24 @@ func (l Layers) read() (Config, *document) {
 	d.stored = true
 	d.getenv = func(name string) string { return l.Env[name] }
 	return d.read(append(inputs, input{SiteConfigName, []byte(l.Site)})), d
+}
+
+// NeedsRestartFor returns the options for which the gateway restarts if its site config changes from one document to another.
+// They include l.NeedsRestart, since the gateway then reads its local config again.
+func (l Layers) NeedsRestartFor(from, to *configdata.Document) []string {
+	load := func(doc *configdata.Document) *Config {
+		l.Site = doc.Text
+		c, d := l.read()
+		c.stamps = map[string]string{}
+		for _, f := range c.files() {
+			if file, isUploaded := doc.Files[*f.path]; isUploaded && f.isStamped() && d.positionOf(f.key).file == d.siteFile {
+				c.stamps[f.key] = file.SHA256
+				*f.path = filepath.Join(c.Gateway.Data, SiteConfigDir, *f.path)
+			}
+		}
+		return &c
+	}
+	return append(load(from).NeedsRestart(load(to)), l.NeedsRestart...)
 }
 
 // SiteFilePrefix marks an Option's Value as the name of a file in the site config.

@@ -2,6 +2,7 @@ package config
 
 import (
 	"maps"
+	"slices"
 	"strings"
 )
 
@@ -16,9 +17,13 @@ const (
 	PerHost                 // like PerGateway, for an address whose port may be copied
 )
 
+// liveScope is the name in sample.toml for a SiteWide option that changes without a restart. Its users must read it
+// from the result of [Config.WithLive].
+const liveScope = "live"
+
 // scopes maps the scope names in sample.toml to their values.
 var scopes = map[string]Scope{
-	"site-wide": SiteWide, "local": Local, "per gateway": PerGateway, "per gateway but for the port": PerHost,
+	"site-wide": SiteWide, liveScope: SiteWide, "local": Local, "per gateway": PerGateway, "per gateway but for the port": PerHost,
 }
 
 // cutScope splits an option's trailing comment in sample.toml into the allowed values and the scope.
@@ -42,6 +47,16 @@ func ScopeOf(path string) Scope {
 		path = table
 	}
 	return SiteWide
+}
+
+// IsLive reports whether an option changes without a restart. A stream's option may be written as stream[NAME].retention
+// or as stream.NAME.retention.
+func IsLive(path string) bool {
+	table, key := split(path)
+	if strings.HasPrefix(table, "stream") {
+		table = "stream[0]"
+	}
+	return slices.ContainsFunc(optionsIn(table), func(d declaration) bool { return d.key == key && d.scope == liveScope })
 }
 
 // PerGatewayOptions returns the options in the local config text whose scope is PerGateway or PerHost,

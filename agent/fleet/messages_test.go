@@ -393,6 +393,7 @@ var examples = []struct {
 		s.OpenListeners, s.WebUIError = []string{":1883"}, "127.0.0.1:7612 is taken"
 		s.ConfigFaults, s.Board.Problems = []string{`TZ="Berlin" is not the name of a time zone`}, []string{"led: no such file"}
 	}},
+	{"a reload with other options", standalone, func(s state) { s.NeedsRestart = []string{"mqtt.max_keep_alive"} }},
 	{"configs differ", onlyG1, func(s state) {
 		s.Site.ConfigDiffs, s.SiteConfig.Inherited, s.SiteConfig.Ignored = []string{"alarms"}, true, []string{"mqtt.color"}
 	}},

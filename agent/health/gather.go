@@ -92,7 +92,8 @@ func (r *Reporter) facts(d *api.Document) *warn.Facts {
 		SmallPackets: r.cfg.Uplink.DropsLargePackets(),
 		AwaitsSite:   r.cfg.Site.IsCatchingUp(),
 		Refusal:      r.cfg.Rollouts.Refusal(),
-		ConfigFaults: ConfigFaults(r.config),
+		ConfigFaults: ConfigFaults(r.cfg.Live()),
+		NeedsRestart: r.cfg.Rollouts.NeedsRestart(),
 	}
 	f.WebUIError, _ = r.webUIError.Load().(string)
 	f.ReportError, _ = r.Reports.rejection.Load().(string)

@@ -41,7 +41,8 @@ import (
 
 // Config configures a Reporter.
 type Config struct {
-	File       *config.Config // the gateway's configuration
+	File       *config.Config        // the gateway's configuration
+	Live       func() *config.Config // File with the current values of the live options
 	Version    string
 	InstanceID string    // identifies this data directory on this host
 	Started    time.Time // when the process started
@@ -107,6 +108,7 @@ type Rollouts interface {
 	Describe() *api.SiteConfigState
 	IsChanging() bool
 	Refusal() string
+	NeedsRestart() []string
 }
 
 // Servers is implemented by servers.Servers.

@@ -95,7 +95,7 @@ func (s *SiteConfig) commitBlocker(ctx context.Context, site *configdata.Site, d
 			s.health.Before.ReadsCommands = true
 		}
 	}
-	reason = s.health.Missing(time.Now(), s.gateway.monitor.Documents(ctx), s.gateway.Config.Uplink.Linger)
+	reason = s.health.Missing(time.Now(), s.gateway.monitor.Documents(ctx), s.gateway.Live().Uplink.Linger)
 	return reason, s.health.watching
 }
 

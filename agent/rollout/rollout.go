@@ -1,11 +1,12 @@
-// Package rollout applies a new site config on a gateway ([SiteConfig]). A change that does not pass the
-// [HealthCheck] in time is rolled back.
+// Package rollout applies a new site config on a gateway ([SiteConfig]), and reloads the local config. A change of the site
+// config that does not pass the [HealthCheck] in time is rolled back.
 package rollout
 
 import (
 	"context"
 	"fmt"
 	"log/slog"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -19,7 +20,12 @@ import (
 
 // Gateway holds the parts of a gateway that a rollout needs.
 type Gateway struct {
-	Config  *config.Config
+	Config *config.Config        // from the start
+	Live   func() *config.Config // Config with the current values of the live options
+	// ApplyLive makes a config the result of Live, and passes its live options to the parts.
+	ApplyLive func(context.Context, *config.Config) error
+	Hangups   <-chan os.Signal // each asks for a reload
+
 	Store   *segstore.Store
 	Site    Site
 	Preview Preview

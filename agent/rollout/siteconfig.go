@@ -8,12 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"cistern/agent/admin"
@@ -224,6 +222,8 @@ func (s *SiteConfig) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-changed:
+		case <-s.gateway.Hangups:
+			s.onHangup(ctx)
 		case <-time.After(wait):
 		}
 	}
@@ -239,7 +239,7 @@ func (s *SiteConfig) step(ctx context.Context) (idle bool, err error) {
 		s.gateway.Logger.Warn("the result of the rollout is not stored yet", "error", err)
 	}
 	if state.Candidate != nil {
-		err = s.followRollout(site, &state)
+		err = s.followRollout(ctx, site, &state)
 	} else if next := site.Next(&state); known && next != nil {
 		err = s.prepare(ctx, site, next)
 	}
@@ -274,7 +274,7 @@ func (s *SiteConfig) missing() string {
 }
 
 // followRollout ends the local rollout once it is committed, canceled or timed out.
-func (s *SiteConfig) followRollout(site *configdata.Site, state *configdata.State) error {
+func (s *SiteConfig) followRollout(ctx context.Context, site *configdata.Site, state *configdata.State) error {
 	candidate := state.Candidate
 	missing := s.missing()
 	switch {
@@ -285,44 +285,69 @@ func (s *SiteConfig) followRollout(site *configdata.Site, state *configdata.Stat
 		s.gateway.Logger.Info("the site config is committed", "revision", candidate.Revision)
 		return s.dir.Commit(site.Committed)
 	case site.IsCanceled(candidate):
-		return s.rollBack(candidate, cmp.Or(site.Canceled.Reason, "the change was canceled"))
+		return s.rollBack(ctx, candidate, cmp.Or(site.Canceled.Reason, "the change was canceled"))
 	case time.Since(s.started) < candidate.Timeout:
 		return nil
 	case candidate.Derived != nil && site.Pending().Has(candidate.Derived.Last()):
 		return nil // the next step cancels it with a better reason
 	case missing != "":
-		return s.rollBack(candidate, fmt.Sprintf("it did not work within %s: %s", human.Age(candidate.Timeout), missing))
+		return s.rollBack(ctx, candidate, fmt.Sprintf("it did not work within %s: %s", human.Age(candidate.Timeout), missing))
 	}
-	return s.rollBack(candidate, "no operator committed the change within "+human.Age(candidate.Timeout))
+	return s.rollBack(ctx, candidate, "no operator committed the change within "+human.Age(candidate.Timeout))
 }
 
 // rollBack rolls back to the previous site config.
-func (s *SiteConfig) rollBack(d *configdata.Document, reason string) error {
+func (s *SiteConfig) rollBack(ctx context.Context, d *configdata.Document, reason string) error {
 	s.gateway.Logger.Warn("the new site config is rolled back", "revision", d.Revision, "reason", reason)
 	needsRestart, err := s.dir.Reject(d, reason)
 	if err != nil {
 		return err
 	}
 	s.auditRollback(d)
-	return s.apply(needsRestart)
+	if needsRestart {
+		return process.ErrRestart
+	}
+	if err := s.reload(ctx); err != nil {
+		s.gateway.Logger.Warn("the previous site config can't be applied without a restart", "error", err)
+		return process.ErrRestart
+	}
+	return nil
 }
 
 func (s *SiteConfig) auditRollback(d *configdata.Document) {
 	s.gateway.Audit.Add(audit.Record{Via: audit.ViaGateway, Who: "gateway", Action: "config.rollback", Details: auditDetails{Revision: d.Revision}, Result: audit.OK})
 }
 
-// apply makes the gateway reload its configuration or restart.
-func (s *SiteConfig) apply(needsRestart bool) error {
-	if needsRestart {
-		return process.ErrRestart
-	}
-	self, err := os.FindProcess(os.Getpid())
+// reload reads the config again, and applies all live options, whether or not they seem to have changed.
+func (s *SiteConfig) reload(ctx context.Context) error {
+	live, err := s.dir.Reload()
 	if err != nil {
 		return err
 	}
-	defer self.Release() //nolint:errcheck // like Close
-	return self.Signal(syscall.SIGHUP)
+	return s.gateway.ApplyLive(ctx, live)
 }
+
+// onHangup reloads, and logs the result. It never restarts the gateway.
+func (s *SiteConfig) onHangup(ctx context.Context) {
+	log := s.gateway.Logger
+	if s.gateway.Config.Sources().File == "" {
+		log.Info("SIGHUP ignored: the gateway runs without a config file")
+		return
+	}
+	if err := s.reload(ctx); err != nil {
+		for line := range strings.SplitSeq(err.Error(), "\n") {
+			log.Error("SIGHUP: the config can't be applied", "error", line)
+		}
+		return
+	}
+	log.Info("SIGHUP: the live options are applied")
+	if keys := s.NeedsRestart(); len(keys) > 0 {
+		log.Warn("SIGHUP: these changes need a restart", "keys", strings.Join(keys, ", "))
+	}
+}
+
+// NeedsRestart returns the options that the last reload could not apply.
+func (s *SiteConfig) NeedsRestart() []string { return s.dir.Layers().NeedsRestart }
 
 // prepare validates d and starts its rollout when it is this gateway's turn.
 func (s *SiteConfig) prepare(ctx context.Context, site *configdata.Site, d *configdata.Document) error {
@@ -343,15 +368,20 @@ func (s *SiteConfig) prepare(ctx context.Context, site *configdata.Site, d *conf
 			return err
 		}
 	}
-	// A reload opens no listeners, and leaves an outdated ACL in effect for a moment.
-	needsRestart, err := s.dir.Begin(d, d.Committed || !s.admitsClients())
+	needsRestart, err := s.dir.Begin(d, !s.admitsClients()) // a reload opens no listeners
 	if err != nil {
 		return err
 	}
 	s.gateway.Logger.Info("rolling out a new site config", "revision", d.Revision, "restart", needsRestart, "timeout", d.Timeout.String())
 	s.started = time.Now()
 	s.settle = 0
-	return s.apply(needsRestart)
+	if needsRestart {
+		return process.ErrRestart
+	}
+	if err := s.reload(ctx); err != nil {
+		return s.rollBack(ctx, d, err.Error())
+	}
+	return nil
 }
 
 // report writes this gateway's report to the table, if it has changed.
@@ -497,7 +527,7 @@ func (s *SiteConfig) Describe() *api.SiteConfigState {
 
 // HandleRequests registers the handlers for site config requests with server.
 func (s *SiteConfig) HandleRequests(server *admin.Server) {
-	server.Layers = s.dir.Layers
+	server.Layers = s.dir.LayersWithEdits
 	api.GetSiteConfig.Handle(server, s.get)
 	api.ValidateSiteConfig.Handle(server, s.validate)
 	api.ProposeSiteConfig.Handle(server, func(ctx context.Context, p api.Proposal) error { return s.propose(ctx, &p.Document, p.Force) })

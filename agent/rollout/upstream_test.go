@@ -42,7 +42,7 @@ func newRemoteSite(t *testing.T) *remoteSite {
 	await.NoError(t, s.siteKey.Save(c.Site.KeyFile))
 	dir, err := siteconfig.Open(t.TempDir(), func(config.Config) error { return nil })
 	await.NoError(t, err)
-	g := Gateway{Config: &c, Site: singleNodeSite{}, Logger: slog.New(slog.DiscardHandler),
+	g := Gateway{Config: &c, Live: func() *config.Config { return &c }, Site: singleNodeSite{}, Logger: slog.New(slog.DiscardHandler),
 		Preview: s, Time: s, Audit: s, monitor: oneGateway(func() *api.Document { return s.status })}
 	s.SiteConfig = OpenSiteConfig(g, dir, tableOpener(t))
 	return s

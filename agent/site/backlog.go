@@ -37,7 +37,7 @@ func (c *Core) openBacklogPolicy() {
 		policy = metadata.BacklogUndecided
 	}
 	c.backlog.Store(policy)
-	if c.cfg.SiteConfig.State().Candidate == nil { // the config can't be rolled back
+	if !c.mayRollBack() {
 		c.decideBacklog(false)
 	}
 }

@@ -37,7 +37,7 @@ func TestBacklogPolicy(t *testing.T) {
 				store, err := segstore.Open(segstore.Config{Dir: dir, MaxBytes: 16 << 20, Logger: logger})
 				await.NoError(t, err)
 				gateway := fakeGateway{isDiskLow: start.isDiskLow, mayRollBack: start.mayRollBack}
-				s, err := Open(Config{Dir: Dir{Config: &c, Store: store, Logger: logger}, SiteConfig: gateway, DiskQuota: gateway})
+				s, err := Open(Config{Dir: Dir{Config: &c, Store: store, Logger: logger}, Live: func() *config.Config { return &c }, SiteConfig: gateway, DiskQuota: gateway})
 				await.NoError(t, err)
 				check := func(when string, want bool) {
 					if stream, _ := store.Stream(metadata.DefaultStream); stream.Drains() != want {

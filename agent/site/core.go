@@ -91,7 +91,7 @@ func (c *Core) Streams() (all []metadata.StreamConfig) {
 // could delete records that are not upstream yet, because any gateway can change the site's options. If the
 // local config does not have the stream, the options from before the change are used instead.
 func (c *Core) EffectiveConfig(stream metadata.StreamConfig) metadata.StreamConfig {
-	own, ok := c.config.Stream(stream.Name)
+	own, ok := c.cfg.Live().Stream(stream.Name)
 	isOnlyBridged := ok && !c.needsBacklog()
 	if !ok {
 		own, ok = c.store.Stream(stream.Name)
@@ -106,6 +106,47 @@ func (c *Core) EffectiveConfig(stream metadata.StreamConfig) metadata.StreamConf
 	}
 	return stream
 }
+
+// configDiffs returns the names of the streams whose options in the site's metadata differ from this
+// gateway's.
+func (c *Core) configDiffs() []string {
+	names := []string{}
+	for name, st := range c.Image().Streams {
+		own, isDeclared := c.cfg.Live().Stream(name)
+		if metadata.IsAdopted(name) || (!isDeclared && c.Image().IsUndeclared(name)) {
+			continue // no gateway's config has the stream, so there is nothing to disagree with
+		}
+		own = own.Replacing(st.Config)
+		if !isDeclared { // it differs only if this gateway refuses to follow the site's options
+			own = c.EffectiveConfig(st.Config)
+		}
+		if own != st.Config {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// applyStreams implements [ReplicatedSite.ApplyStreams], with the given way to change the metadata.
+func (c *Core) applyStreams(ctx context.Context, names []string, submit func(context.Context, metadata.Change) (metadata.Result, error)) (changed []string, err error) {
+	for _, name := range c.configDiffs() {
+		own, isOwn := c.cfg.Live().Stream(name)
+		if !isOwn || !slices.Contains(names, name) {
+			continue
+		}
+		was, _ := c.Stream(name)
+		own.Partitions = was.Partitions // the partition count never changes
+		if _, err := submit(ctx, alterStream(own)); err != nil {
+			return changed, fmt.Errorf("stream %q: %w", name, err)
+		}
+		changed = append(changed, name)
+	}
+	return changed, nil
+}
+
+// mayRollBack reports whether this gateway runs a site config that is not committed.
+func (c *Core) mayRollBack() bool { return c.cfg.SiteConfig.State().Candidate != nil }
 
 // applyToReplicas applies the metadata to the replicas. If a replica can't be stored locally, it records the
 // error and logs it once.

@@ -79,7 +79,8 @@ func (o *logOwner) save(state *segstore.State) error {
 
 // PrepareStandalone prepares the journal for a standalone gateway. It stores the configured streams, whose options
 // replace the stored ones. It returns [config.ErrPartitionsFixed] if a stream that has had records would gain partitions.
-func (d *Dir) PrepareStandalone() error {
+// With mayRollBack, a shorter retention is left to ApplyStreams, since a rollback would not bring records back.
+func (d *Dir) PrepareStandalone(mayRollBack bool) error {
 	if err := d.claimLogsStandalone(); err != nil {
 		return err
 	}
@@ -92,6 +93,9 @@ func (d *Dir) PrepareStandalone() error {
 		}
 		if isKnown {
 			s = s.Replacing(known)
+		}
+		if isKnown && mayRollBack {
+			s = s.WithLongerRetention(known)
 		}
 		if isLarger {
 			s.FirstTarget = d.Config.FirstTarget(&s)

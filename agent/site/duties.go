@@ -407,27 +407,6 @@ func (s *ReplicatedSite) newStreams(image *metadata.Image) (missing []metadata.S
 	return missing
 }
 
-// configDiffs returns the names of the streams whose options in the site's metadata differ from this
-// gateway's.
-func (s *ReplicatedSite) configDiffs() []string {
-	names := []string{}
-	for name, st := range s.Image().Streams {
-		own, isDeclared := s.config.Stream(name)
-		if metadata.IsAdopted(name) || (!isDeclared && s.Image().IsUndeclared(name)) {
-			continue // no gateway's config has the stream, so there is nothing to disagree with
-		}
-		own = own.Replacing(st.Config)
-		if !isDeclared { // it differs only if this gateway refuses to follow the site's options
-			own = s.EffectiveConfig(st.Config)
-		}
-		if own != st.Config {
-			names = append(names, name)
-		}
-	}
-	slices.Sort(names)
-	return names
-}
-
 // gossipUpdate returns a function that updates the state of this gateway in gossip. It reads the state beforehand,
 // because gossip calls the function with its lock held, and CheckMajority calls into gossip.
 func (s *ReplicatedSite) gossipUpdate() func(*gossip.Meta) {

@@ -60,7 +60,7 @@ func TestStaleImageIsNotRemoval(t *testing.T) {
 	if err := errors.Join(err, key.Save(c.KeyFile)); err != nil {
 		t.Fatal(err)
 	}
-	s, err := openReplicated(newCore(Config{Dir: f, SiteConfig: fakeGateway{}, DiskQuota: fakeGateway{}, Health: new(warn.Health)}))
+	s, err := openReplicated(newCore(Config{Dir: f, Live: func() *config.Config { return f.Config }, SiteConfig: fakeGateway{}, DiskQuota: fakeGateway{}, Health: new(warn.Health)}))
 	if err != nil {
 		t.Fatal(err)
 	}

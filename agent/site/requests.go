@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
-	"slices"
 
 	"cistern/agent/admin"
 	"cistern/agent/api"
@@ -68,20 +67,12 @@ func alterStream(c metadata.StreamConfig) metadata.Change {
 // streams that changed. It stops at the first error from [ReplicatedSite.Submit], which is metadata.ErrNotAllowed if the
 // site rejects the options.
 func (s *ReplicatedSite) ApplyStreams(ctx context.Context, names []string) (changed []string, err error) {
-	for _, name := range s.configDiffs() {
-		c, isOwn := s.config.Stream(name)
-		if !isOwn || !slices.Contains(names, name) {
-			continue
-		}
-		was, _ := s.Stream(name)
-		c.Partitions = was.Partitions // the partition count never changes
-		if _, err := s.Submit(ctx, alterStream(c)); err != nil {
-			return changed, fmt.Errorf("stream %q: %w", name, err)
-		}
-		changed = append(changed, name)
-	}
-	return changed, nil
+	return s.applyStreams(ctx, names, s.Submit)
 }
+
+// ReloadStreams applies the live options of the streams after a reload. A longer retention holds here at once. A shorter one needs
+// ApplyStreams: see [Core.EffectiveConfig]. Errors come from the store.
+func (s *ReplicatedSite) ReloadStreams(context.Context) error { return s.Replicas.Reapply() }
 
 // CheckStream returns an error if the site would reject c as the new options of a stream.
 func (s *ReplicatedSite) CheckStream(c metadata.StreamConfig) error {

@@ -7,6 +7,7 @@ import (
 	"cistern/agent/admin"
 	"cistern/agent/admin/audit"
 	"cistern/agent/api"
+	"cistern/agent/config"
 	"cistern/agent/config/configdata"
 	"cistern/agent/health/warn"
 	"cistern/agent/part"
@@ -20,6 +21,7 @@ type Config struct {
 	Version string
 	Started time.Time // when the process started
 
+	Live       func() *config.Config // Dir.Config with the current values of the live options
 	SiteConfig StoredConfig
 	DiskQuota  DiskQuota
 	Health     *warn.Health // the gateway's active warnings
@@ -88,6 +90,7 @@ type Membership interface {
 	CheckMajority() error
 	Propose(context.Context, metadata.Change) (metadata.Result, error)
 	CheckStream(metadata.StreamConfig) error
+	ReloadStreams(context.Context) error
 	ApplyStreams(ctx context.Context, names []string) (changed []string, err error)
 	Submit(context.Context, metadata.Change) (metadata.Result, error)
 	DismissLosses(context.Context) error

@@ -2,6 +2,7 @@ package site
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -22,7 +23,7 @@ type standaloneSite struct{ *Core }
 // openStandalone opens a standalone gateway, which leads its partitions immediately.
 func openStandalone(core *Core) (Membership, error) {
 	s := standaloneSite{core}
-	if err := s.cfg.PrepareStandalone(); err != nil {
+	if err := s.cfg.PrepareStandalone(s.mayRollBack()); err != nil {
 		return nil, err
 	}
 	s.Quorum = standalone.New(standalone.Config{
@@ -60,8 +61,7 @@ func (s standaloneSite) UpdateBacklogPolicy(admitsClients bool) {
 	before := s.backlogPolicy()
 	s.updateBacklogPolicy(admitsClients)
 	if s.backlogPolicy() != before {
-		// As on a site, registering applies the stream configs again. After an error, the backlog stays.
-		_ = s.Replicas.Registered(standalone.Node, standalone.Incarnation)
+		_ = s.Replicas.Reapply() // after an error, the backlog stays
 	}
 }
 
@@ -117,12 +117,23 @@ func (s standaloneSite) WhileAssigned(ctx context.Context, bridge string, run fu
 	return run(ctx)
 }
 
-// The gateway is its own majority. It takes the options of its streams from its config whenever it starts.
+// The gateway is its own majority. It takes the options of its streams from its config, as soon as that is final.
 
-func (standaloneSite) CheckMajority() error                                     { return nil }
-func (standaloneSite) CheckStream(metadata.StreamConfig) error                  { return nil }
-func (standaloneSite) ApplyStreams(context.Context, []string) ([]string, error) { return nil, nil }
-func (standaloneSite) DismissLosses(context.Context) error                      { return nil }
+func (s standaloneSite) ReloadStreams(ctx context.Context) error {
+	if s.mayRollBack() {
+		return s.Replicas.Reapply()
+	}
+	_, err := s.ApplyStreams(ctx, nil)
+	return errors.Join(err, s.Replicas.Reapply()) // ApplyStreams has nothing to do after a rollback
+}
+
+func (s standaloneSite) ApplyStreams(ctx context.Context, _ []string) ([]string, error) {
+	return s.applyStreams(ctx, s.configDiffs(), s.propose)
+}
+
+func (standaloneSite) CheckMajority() error                    { return nil }
+func (standaloneSite) CheckStream(metadata.StreamConfig) error { return nil }
+func (standaloneSite) DismissLosses(context.Context) error     { return nil }
 
 func (s standaloneSite) Propose(ctx context.Context, c metadata.Change) (metadata.Result, error) {
 	return s.propose(ctx, c)

@@ -87,7 +87,7 @@ func openWith(t *testing.T, c *config.Config) *gateway {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, err := site.Open(site.Config{Dir: site.Dir{Config: c, Store: store, Logger: journal.Logger}, SiteConfig: new(siteconfig.Dir)})
+	s, err := site.Open(site.Config{Dir: site.Dir{Config: c, Store: store, Logger: journal.Logger}, Live: func() *config.Config { return c }, SiteConfig: new(siteconfig.Dir)})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -196,6 +196,7 @@ func openWritePath(ctx context.Context, s *simulation, fail context.CancelCauseF
 	}
 	member, err := site.Open(site.Config{
 		Dir:        *datadir.ForSite(&c, w.store, log),
+		Live:       func() *config.Config { return &c },
 		SiteConfig: new(siteconfig.Dir),
 		DiskQuota:  noQuota{},
 		Health:     new(warn.Health),

@@ -2653,6 +2653,11 @@ components:
             $ref: '#/components/schemas/configdata.Text'
           nullable: true
           type: array
+        needs_restart:
+          description: '`needs_restart` lists the options that were edited in the local config, and only take effect with a restart.'
+          items:
+            type: string
+          type: array
         site:
           description: the TOML text of the site config; "" for none
           type: string

@@ -61,4 +61,7 @@ type Layers struct {
 	Site  string            `json:"site"`           // the TOML text of the site config; "" for none
 	Env   map[string]string `json:"env"`            // the environment variables that they use
 	Data  string            `json:"data,omitempty"` // see config.Sources.Data
+
+	// NeedsRestart lists the options that were edited in the local config, and only take effect with a restart.
+	NeedsRestart []string `json:"needs_restart,omitempty"`
 }

@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"slices"
 
+	"cistern/agent/config"
 	"cistern/agent/config/configdata"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/transport/sitekey"
@@ -58,6 +59,12 @@ func (r *ChangeRequest) Replace(file, text string) error {
 		r.addFile(f)
 	}
 	return err
+}
+
+// IsLive reports whether the request only names options that change without a restart.
+func (r *ChangeRequest) IsLive() bool {
+	needsRestart := func(s configdata.Step) bool { return !config.IsLive(s.Path) }
+	return r.Replacement == nil && !slices.ContainsFunc(r.Steps, needsRestart)
 }
 
 func (r *ChangeRequest) addFile(f configdata.File) {

@@ -10,7 +10,6 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 
@@ -24,14 +23,13 @@ import (
 
 // Names in the data directory. They are part of the on-disk format.
 const (
-	stateFile       = "site-config.json" // the source of truth; the others are derived from it
-	lockFile        = "site-config.lock"
-	filesDir        = config.SiteConfigDir
-	candidateDir    = "site-config.new"
-	previousDir     = config.CommittedConfigDir // kept so that a rollback needs no free space
-	textFile        = config.SiteConfigFile
-	hotReloadOption = "log.level"
-	reasonExited    = "the gateway stopped during the rollout"
+	stateFile    = "site-config.json" // the source of truth; the others are derived from it
+	lockFile     = "site-config.lock"
+	filesDir     = config.SiteConfigDir
+	candidateDir = "site-config.new"
+	previousDir  = config.CommittedConfigDir // kept so that a rollback needs no free space
+	textFile     = config.SiteConfigFile
+	reasonExited = "the gateway stopped during the rollout"
 )
 
 // Dir stores the site config in a gateway's data directory and applies it to the gateway's configuration. It
@@ -222,20 +220,22 @@ func (d *Dir) RolledBackAtStart() *configdata.Document {
 	return d.rolledBack
 }
 
-// Reload returns the effective configuration that the gateway would have if it restarted now, without a rollback.
-func (d *Dir) Reload() (config.Config, error) {
+// Reload reads the local config again, and returns the configuration to run with from now on: the one from Start, with the
+// live options of a restart now. [Dir.Layers] then lists the other changes. After an error, nothing has changed.
+func (d *Dir) Reload() (*config.Config, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	c, err := d.install(d.running.Sources())
+	next, err := d.install(d.running.Sources())
+	if err == nil {
+		err = d.check(next)
+	}
 	if err != nil {
-		return c, err
+		return nil, err
 	}
-	d.layers.Site = c.Layers().Site // a site config change triggers its own restart if it needs one
-	d.ignored = c.Ignored()
-	if !d.needsRestart(&c) {
-		d.layers = c.Layers()
-	}
-	return c, nil
+	d.layers = next.Layers()
+	d.layers.NeedsRestart = d.running.NeedsRestart(&next)
+	d.ignored = next.Ignored()
+	return d.running.WithLive(&next), nil
 }
 
 // Ignored returns config.Config.Ignored for the site config in effect.
@@ -252,6 +252,17 @@ func (d *Dir) Layers() config.Layers {
 	return d.layers
 }
 
+// LayersWithEdits is like Layers, but NeedsRestart also covers the edits that have not been reloaded.
+func (d *Dir) LayersWithEdits() config.Layers {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	l := d.layers
+	if next, err := d.load(d.running.Sources()); err == nil {
+		l.NeedsRestart = d.running.NeedsRestart(&next)
+	}
+	return l
+}
+
 // install writes the files of the document in effect and returns the resulting configuration. It does not
 // rewrite unchanged files, which would make the gateway reload them. Afterward, config.CommittedSiteConfig
 // finds State.Current.
@@ -261,7 +272,7 @@ func (d *Dir) install(c config.Sources) (config.Config, error) {
 		if err := errors.Join(d.removeDir(filesDir), d.removeDir(previousDir)); err != nil {
 			return config.Config{}, err
 		}
-		return c.Local()
+		return d.load(c)
 	}
 	if err := writeDocument(doc, d.path(filesDir), ""); err != nil && d.usePrevious(doc) != nil {
 		return config.Config{}, err
@@ -270,6 +281,14 @@ func (d *Dir) install(c config.Sources) (config.Config, error) {
 		if err := d.removeDir(previousDir); err != nil {
 			return config.Config{}, err
 		}
+	}
+	return d.load(c)
+}
+
+// load returns the configuration that results from c and the installed document.
+func (d *Dir) load(c config.Sources) (config.Config, error) {
+	if d.state.InEffect() == nil {
+		return c.Local()
 	}
 	return c.WithSiteConfig(filepath.Join(d.path(filesDir), textFile), d.state.Candidate == nil)
 }
@@ -355,11 +374,6 @@ func (d *Dir) validateLocked(doc *configdata.Document) (next config.Config, err 
 	return next, err
 }
 
-// needsRestart reports whether switching to next requires a restart.
-func (d *Dir) needsRestart(next *config.Config) bool {
-	return slices.ContainsFunc(d.running.Changes(next), func(key string) bool { return key != hotReloadOption })
-}
-
 // Begin starts the rollout of doc on this gateway. If needsRestart is true, the next process runs it. Otherwise
 // the gateway must reload its configuration. With forceRestart, needsRestart is always true.
 func (d *Dir) Begin(doc *configdata.Document, forceRestart bool) (needsRestart bool, err error) {
@@ -373,12 +387,11 @@ func (d *Dir) Begin(doc *configdata.Document, forceRestart bool) (needsRestart b
 	if err := writeDocument(cmp.Or(s.Current, new(configdata.Document)), d.path(previousDir), d.path(filesDir)); err != nil {
 		return false, err
 	}
-	// A bad certificate only shows up on a new connection, and by then the operator could no longer reach the
-	// site to fix it.
 	hasNewFiles := !maps.EqualFunc(doc.Files, cmp.Or(s.Current, new(configdata.Document)).Files, configdata.IsSameFile)
-	proposedViaUpstream := doc.Derived != nil && !doc.Committed
-	mustReconnect := proposedViaUpstream && hasNewFiles
-	needsRestart = forceRestart || mustReconnect || d.needsRestart(&next)
+	// A bad certificate only shows up on a new connection, and after a change via the upstream, the operator could then no
+	// longer reach the site to fix it. A gateway that has missed a committed change must not keep an outdated ACL for a moment.
+	mustReconnect := hasNewFiles && (doc.Derived != nil || doc.Committed)
+	needsRestart = forceRestart || mustReconnect || len(d.running.NeedsRestart(&next)) > 0
 	s.Candidate = doc
 	s.Started = !needsRestart
 	return needsRestart, d.save(s)
@@ -409,7 +422,7 @@ func (d *Dir) Reject(doc *configdata.Document, reason string) (needsRestart bool
 		return false, d.save(s)
 	}
 	next, err := d.validateLocked(s.Current)
-	s.Rejected.Restarts = err != nil || d.needsRestart(&next)
+	s.Rejected.Restarts = err != nil || len(d.running.NeedsRestart(&next)) > 0
 	_ = d.save(s)
 	d.state = s // even if the disk is full: the next process rolls back the stored rollout
 	return s.Rejected.Restarts, nil

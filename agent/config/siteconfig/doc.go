@@ -7,8 +7,8 @@
 //
 // # Rollout
 //
-// Gateways apply a proposed document one at a time, each waiting until the previous one has rejoined the site
-// (configdata.Site.MayStart). The operator's command commits the document once all gateways run it and the
+// Gateways apply a proposed document one at a time, each waiting until the previous one runs it
+// (configdata.Site.MayStart). They restart, unless only live options change (config.IsLive). The operator's command commits the document once all gateways run it and the
 // site passes rollout.HealthCheck. A gateway rolls back to its previous config automatically if
 //
 //   - the document is not committed within the rollout timeout, measured on the monotonic clock;
@@ -16,7 +16,7 @@
 //   - the process exits during the rollout, for example in a crash or power failure. This is why no deadline
 //     has to be stored.
 //
-// A gateway that was offline finds the committed document when it returns. It restarts with that document
+// A gateway that was offline finds the committed document when it returns. It applies that document
 // at once, and commits it locally as soon as it works. If it does not work, the gateway rolls back so that it
 // can go on replicating, but admits no clients.
 //

@@ -263,7 +263,7 @@ func TestDir(t *testing.T) {
 	}
 	end := func(f *Dir) { f.lock.Close() }
 	level := document(t, edit(t, "log.level = 'warn'"), 1)
-	limit := document(t, edit(t, "uplink.bytes_per_second = '64KiB'"), 2)
+	limit := document(t, edit(t, "uplink.bytes_per_second = '64KiB'\nuplink.order = 'live_first'"), 2)
 
 	f, _ := start()
 	if _, err := f.Begin(document(t, edit(t, "uplink.envelope = true"), 1), false); err == nil {
@@ -288,7 +288,7 @@ func TestDir(t *testing.T) {
 	end(f)
 	f, _ = start()
 	if needsRestart, err := f.Begin(limit, false); !needsRestart || err != nil {
-		t.Errorf("a limit of the uplink: got restart %t, %v; want one", needsRestart, err)
+		t.Errorf("a live option and another one: got restart %t, %v; want one", needsRestart, err)
 	}
 	end(f)
 	if f, c = start(); c.Uplink.BytesPerSecond != 64<<10 || c.Log.Level != "info" {
@@ -440,7 +440,7 @@ func TestDamagedState(t *testing.T) {
 // the rollback itself.
 func TestRetryAfterRepair(t *testing.T) {
 	base, dir := loadEmpty(t), t.TempDir()
-	site := &configdata.Site{Committed: document(t, edit(t, "uplink.bytes_per_second = '64KiB'"), 1)}
+	site := &configdata.Site{Committed: document(t, edit(t, "uplink.order = 'live_first'"), 1)}
 	site.Committed.Committed = true
 	f, _ := start(t, dir, base)
 	restart := func(wantRetry bool) {

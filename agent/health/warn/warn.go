@@ -92,6 +92,7 @@ func (c *check) checkConfig() {
 	}
 	c.when(len(c.OpenListeners) > 0, api.AnonymousListener, "No password is needed at %s.", human.Names(c.OpenListeners))
 	c.when(c.WebUIError != "", api.SetupAdvice, "The web UI is off because %s. Set http in [status] to another address, and restart the gateway.", c.WebUIError)
+	c.when(len(c.NeedsRestart) > 0, api.SetupAdvice, "The reload did not apply %s. Restart the gateway for that; its devices will reconnect.", human.Names(c.NeedsRestart))
 	c.when(c.AwaitsSite, api.ListenerDown, "The gateway has yet to receive the site config and the users from the other gateways.")
 	c.when(c.Refusal != "", api.ListenerDown, "The gateway admits no clients without the site config: %s. Correct the site config, or correct the local config and restart.", c.Refusal)
 

@@ -141,23 +141,44 @@ type GatewayDiff struct {
 	Err     error  // set if the gateway's config could not be read
 }
 
-// Diff returns the effect of ch.Next on the connected gateway's effective config, as a unified diff without
-// its header. Gateways may have different local configs, and a list in the site config replaces each of their
-// lists, so others lists the gateways on which the effect is different or unknown.
-func (ch *Change) Diff(ctx context.Context) (own string, others []GatewayDiff) {
-	own = ch.diff(ch.Layers)
-	if len(ch.Site.Alive) < 2 {
-		return own, nil
-	}
-	gateways := api.GatewaysFunc(func(name string) (*api.Client, error) { return ch.Client.ForGateway(name), nil })
-	for _, r := range api.Ask(gateways, ch.Site.Alive, func(c *api.Client) (config.Layers, error) { return Layers(ctx, c) }) {
+// Preview is the effect of a change on a site.
+type Preview struct {
+	// Diff is for the connected gateway's effective config, as in GatewayDiff. Gateways may have different local configs, and a
+	// list in the site config replaces each of their lists, so Others has those on which the effect is different or unknown.
+	Diff   string
+	Others []GatewayDiff
+
+	Restarting   []string // the gateways that restart, sorted
+	NeedsRestart []string // the options that they restart for, sorted
+}
+
+// Preview returns the effect of ch.Next.
+func (ch *Change) Preview(ctx context.Context) Preview {
+	p := Preview{Diff: ch.diff(ch.Layers)}
+	for _, r := range ch.allLayers(ctx) {
 		if r.Err != nil {
-			others = append(others, GatewayDiff{Gateway: r.Gateway, Err: r.Err})
-		} else if other := ch.diff(r.Response); !slices.Equal(changedLines(other), changedLines(own)) {
-			others = append(others, GatewayDiff{Gateway: r.Gateway, Diff: other})
+			p.Others = append(p.Others, GatewayDiff{Gateway: r.Gateway, Err: r.Err})
+			r.Response = ch.Layers // the best guess
+		} else if other := ch.diff(r.Response); !slices.Equal(changedLines(other), changedLines(p.Diff)) {
+			p.Others = append(p.Others, GatewayDiff{Gateway: r.Gateway, Diff: other})
+		}
+		if options := r.Response.NeedsRestartFor(ch.Committed(), ch.Next); len(options) > 0 {
+			p.Restarting = append(p.Restarting, r.Gateway)
+			p.NeedsRestart = append(p.NeedsRestart, options...)
 		}
 	}
-	return own, others
+	slices.Sort(p.NeedsRestart)
+	p.NeedsRestart = slices.Compact(p.NeedsRestart)
+	return p
+}
+
+// allLayers returns the layers of each gateway that is alive.
+func (ch *Change) allLayers(ctx context.Context) []api.Reply[config.Layers] {
+	if len(ch.Site.Alive) == 1 {
+		return []api.Reply[config.Layers]{{Gateway: ch.Site.Alive[0], Response: ch.Layers}}
+	}
+	gateways := api.GatewaysFunc(func(name string) (*api.Client, error) { return ch.Client.ForGateway(name), nil })
+	return api.Ask(gateways, ch.Site.Alive, func(c *api.Client) (config.Layers, error) { return Layers(ctx, c) })
 }
 
 // diff returns the change to a gateway's effective configuration as a unified diff without its header.

@@ -108,7 +108,7 @@ systemctl restart cistern`)
 	g.checkRecords(beforeUpgrade)
 	g.checkOutput(status, "backlog  20 records")
 	g.run(`systemctl reload cistern
-until journalctl -u cistern | grep -q "SIGHUP: log level, users"; do sleep 1; done`)
+until journalctl -u cistern | grep -q "SIGHUP: the live options"; do sleep 1; done`)
 	g.checkOutput("systemctl is-active cistern", "active")
 }
 

@@ -65,7 +65,8 @@ func TestSiteConfigRollout(t *testing.T) {
 	awaitAcked(t, s.Site, 100)
 
 	out, err := a.Run("config", "set", "uplink.bytes_per_second=1MiB", "stream.mqtt.min_insync=2")
-	if err != nil || !strings.Contains(out, "revision 1 is in effect on 3 gateways") {
+	const notice = "gateway-1, gateway-2, gateway-3 restart one at a time, to apply stream[mqtt].min_insync."
+	if err != nil || !strings.Contains(out, notice) || !strings.Contains(out, "revision 1 is in effect on 3 gateways") {
 		t.Fatalf("set: %v\n%s", err, out)
 	}
 	if _, err = c.Run("config", "set", "stream.mqtt.lane=alarm"); err == nil || !strings.Contains(err.Error(), "can't move to") {

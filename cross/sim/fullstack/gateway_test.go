@@ -139,7 +139,7 @@ func (p *process) main() {
 	time.Sleep(time.Microsecond) // the previous process has stopped by then
 	c, dir, err := p.loadConfig()
 	if err == nil {
-		err = agent.Run(p.ctx, c, dir, "0.10.0", p.log)
+		err = agent.Run(p.ctx, c, dir, "0.10.0", p.log, agent.Process{})
 	}
 	p.log.Info("exits", "error", err)
 	if !p.crash(false) {
