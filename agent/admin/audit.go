@@ -91,6 +91,18 @@ func (s *Server) auditExport(clients audience, action string, h http.Handler) ht
 	})
 }
 
+// auditValues is auditExport for a device list, which contains messages only if the request asks for values.
+func (s *Server) auditValues(clients audience, h http.Handler) http.HandlerFunc {
+	audited := s.auditExport(clients, "devices", h)
+	return func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Has("values") {
+			audited.ServeHTTP(w, r)
+		} else {
+			h.ServeHTTP(w, r)
+		}
+	}
+}
+
 // auditDenials returns a handler that records the requests to the web UI that h denies. It goes by the
 // response, so it covers every check. A client can't choose the text of a record, so there are few distinct ones.
 func (s *Server) auditDenials(clients audience, h http.Handler) http.Handler {
@@ -125,10 +137,10 @@ func (s *Server) auditDenials(clients audience, h http.Handler) http.Handler {
 	})
 }
 
-// queryDetails returns the parameters that select the records of a tail.
+// queryDetails returns the parameters that select the records of a tail or a device.
 func queryDetails(r *http.Request) map[string]string {
 	details := map[string]string{}
-	for _, name := range []string{"stream", "filter", "from", "since"} {
+	for _, name := range []string{"client", "stream", "filter", "from", "since"} {
 		if value := r.URL.Query().Get(name); value != "" {
 			details[name] = fmt.Sprintf("%.512s", value)
 		}

@@ -56,7 +56,7 @@ func correctSkew(d *api.Device, skew time.Duration) {
 	if skew.Abs() < minSkew {
 		return
 	}
-	for _, t := range []*time.Time{&d.Seen, &d.Since, &d.LastDisconnect.Time} {
+	for _, t := range []*time.Time{&d.Seen, &d.Since, &d.Published, &d.LastDisconnect.Time} {
 		if !t.IsZero() {
 			*t = t.Add(skew)
 		}
@@ -73,11 +73,44 @@ func (s *Server) devices(w http.ResponseWriter, r *http.Request) {
 		api.WriteError(w, r, fault.Invalid.Errorf("bad query: site must be true or false"))
 		return
 	}
+	q.Values, err = strconv.ParseBool(cmp.Or(r.URL.Query().Get("values"), "false"))
+	if err != nil || (q.Values && q.Client == "") {
+		api.WriteError(w, r, fault.Invalid.Errorf("bad query: values must be true or false, and needs a client"))
+		return
+	}
 	list := s.Gatherer.Devices(r.Context(), q)
 	if wholeSite {
 		list = mergeDevices(list.Time, s.queryDevices(r.Context(), q, list))
 	}
+	if q.Values && s.Topics != nil {
+		s.addValues(w, r, list.Devices)
+	}
 	writeJSON(w, http.StatusOK, list)
+}
+
+// valuesTimeout limits addValues, so that the rest of a device's details is shown even if the logs are unavailable.
+const valuesTimeout = 3 * time.Second
+
+// addValues sets Latest in each device. Any gateway can do that, wherever the device is connected.
+func (s *Server) addValues(w http.ResponseWriter, r *http.Request, devices []api.Device) {
+	var viewer api.Viewer
+	if v := viewerOf(r); v != nil {
+		viewer = v
+	}
+	claim, ctx := claimFor(w, r)
+	ctx, cancel := context.WithTimeout(ctx, valuesTimeout)
+	defer cancel()
+	lease, err := s.topicQueries.Acquire(ctx, claim.Principal, 1, claim.Evict)
+	if err == nil {
+		defer lease.Release()
+	}
+	for i := range devices {
+		if d := &devices[i]; err != nil || ctx.Err() != nil {
+			d.LatestProblem = "the gateway is busy with other searches"
+		} else {
+			d.Latest, d.LatestProblem = s.Topics.Latest(ctx, d.Topics, d.Published, viewer)
+		}
+	}
 }
 
 // queryDevices returns the device lists of all gateways that have not left the site. own is this gateway's

@@ -78,7 +78,7 @@ func (s *Server) routes(clients audience) routeTable {
 		"GET /api/v1/report":  withWriteDeadline(s.report),
 		"GET /health":         withWriteDeadline(s.health),
 		"GET /metrics":        withWriteDeadline(s.metrics),
-		"GET /api/v1/devices": seeDevices.require(withWriteDeadline(s.forward(s.devices))),
+		"GET /api/v1/devices": seeDevices.require(s.auditValues(clients, withWriteDeadline(s.forward(s.devices)))),
 		"GET /api/v1/tail":    readMessages.require(s.auditExport(clients, "tail", http.HandlerFunc(s.tail))),
 		profilePattern:        act.require(s.auditExport(clients, "profile", http.DefaultServeMux)),
 	}

@@ -87,6 +87,7 @@ var handwritten = map[string]operation{
 		parameters: []parameter{
 			{"filter", stringType, "Part of the client ID, user, address or rejection reason. Ignores case."},
 			{"client", stringType, "A whole client ID. The response then includes the device's subscriptions and queue."},
+			{"values", object{"type": "boolean", "default": false}, "Whether to include the latest message on each of the device's topics. Needs `client`."},
 			{"site", object{"type": "boolean", "default": false}, "Whether to include the devices of all gateways of the site."},
 			gatewayParameter,
 		},

@@ -15,7 +15,7 @@ import (
 // compares them with their descriptions.
 var queryParameters = map[string][]string{
 	"GET /api/v1/status":          {"gateway"},
-	"GET /api/v1/devices":         {"filter", "client", "site", "gateway"},
+	"GET /api/v1/devices":         {"filter", "client", "values", "site", "gateway"},
 	"GET /api/v1/tail":            {"filter", "stream", "from", "since", "last", "limit", "follow"},
 	"GET /api/v1/config/layers":   {"gateway"},
 	"GET /api/v1/topics":          {"search", "depth", "expand", "collapse"},

@@ -29,6 +29,7 @@ type DeviceList struct {
 type DeviceQuery struct {
 	Filter string // part of the client id, user, address or rejection reason; ignores case
 	Client string // a whole client id; if set, the list includes each device's status.Session
+	Values bool   // include each device's Latest; only together with Client
 }
 
 // Device is one MQTT client.
@@ -37,12 +38,33 @@ type Device struct {
 	Gateway       string `json:"gateway,omitempty"`        // where it is connected or rejected; set only in a site-wide list
 	Rejected      string `json:"rejected,omitempty"`       // why the device or its messages are currently rejected
 	RejectedCount int64  `json:"rejected_count,omitempty"` // number of rejected connections, messages and subscriptions
+
+	// Latest has the latest message on each of Topics, whoever published it. It is set only if values were
+	// requested. It lacks a topic if a short search has found no message, or if the client may not read it.
+	Latest        []TopicValue `json:"latest,omitempty"`
+	LatestProblem string       `json:"latest_problem,omitempty"` // why Latest may be incomplete or outdated, such as an unavailable partition
+}
+
+// TopicValue is a stored message.
+type TopicValue struct {
+	Topic string    `json:"topic"`
+	Time  time.Time `json:"time"` // by the clock of the gateway that received it
+	Payload
+}
+
+// Payload is the beginning of a message's payload. It is in Text if it is valid UTF-8, and in Binary
+// otherwise.
+type Payload struct {
+	Text      string `json:"text,omitempty"`
+	Binary    []byte `json:"base64,omitempty"`
+	Size      int    `json:"size"`                // of the whole payload, in bytes
+	Truncated bool   `json:"truncated,omitempty"` // only the beginning is included
 }
 
 // IsOffline reports whether the device is neither connected nor rejected.
 func (d *Device) IsOffline() bool { return !d.Connected && d.Rejected == "" }
 
-// Merge returns the better of two descriptions of a device that is not connected, with the topics and rejections
+// Merge returns the better of two descriptions of a device that is not connected, with the messages and rejections
 // of both. That is the later one, unless it is known only from a stored session. other may be the zero value.
 func (d *Device) Merge(other Device) Device {
 	isOtherBetter := other.Seen.After(d.Seen)
@@ -57,6 +79,10 @@ func (d *Device) Merge(other Device) Device {
 	slices.Sort(topics)
 	topics = slices.Compact(topics)
 	merged.Topics = topics[:min(len(topics), status.MaxDeviceTopics)]
+	merged.MoreTopics = d.MoreTopics || other.MoreTopics || len(topics) > len(merged.Topics)
+	if merged.Published.IsZero() { // a gateway of an earlier version does not know it
+		merged.Published = cmp.Or(d.Published, other.Published)
+	}
 	merged.RejectedCount = d.RejectedCount + other.RejectedCount
 	return merged
 }
@@ -91,6 +117,7 @@ func (l *DeviceList) Count(d *Device, n int) {
 const (
 	groupRejected = iota
 	groupUnexpected
+	groupSilent
 	groupConnected
 	groupExpected
 	groupTransient
@@ -102,6 +129,8 @@ func (d *Device) group() int {
 		return groupRejected
 	case d.Absence == status.AbsenceUnexpected:
 		return groupUnexpected
+	case d.Silent:
+		return groupSilent
 	case d.Connected:
 		return groupConnected
 	case d.Absence == status.AbsenceTransient:
@@ -111,7 +140,7 @@ func (d *Device) group() int {
 }
 
 // Sort sorts the devices and removes those beyond MaxDevices. Rejected devices come first, then those that are
-// unexpectedly offline, then connected ones, and transient clients last. Each group is sorted by client id,
+// unexpectedly offline, silent or connected, and transient clients last. Each group is sorted by client id,
 // except that unexpectedly offline devices are sorted by when they connected: a flood of new client ids must not
 // push a real device out of view. The runs of a script become one device.
 func (l *DeviceList) Sort() {
@@ -130,11 +159,15 @@ func (l *DeviceList) Sort() {
 // unless c was returned by [Client.ForGateway]. A gateway that does not respond is not an error: see
 // DeviceList.Unreachable. See [Client] for the possible errors.
 func (c *Client) Devices(ctx context.Context, q DeviceQuery) (*DeviceList, error) {
-	return read[*DeviceList](ctx, c, "/api/v1/devices", url.Values{"filter": {q.Filter}, "client": {q.Client}, "site": {strconv.FormatBool(c.target == "")}})
+	query := url.Values{"filter": {q.Filter}, "client": {q.Client}, "site": {strconv.FormatBool(c.target == "")}}
+	if q.Values { // earlier versions reject the parameter
+		query.Set("values", "true")
+	}
+	return read[*DeviceList](ctx, c, "/api/v1/devices", query)
 }
 
-// OwnDevices is like Devices, but the gateway does not query the others in its site. See [Client] for the
-// possible errors.
+// OwnDevices is like Devices, but the gateway does not query the others in its site, and q.Values is ignored.
+// See [Client] for the possible errors.
 func (c *Client) OwnDevices(ctx context.Context, q DeviceQuery) (*DeviceList, error) {
 	return read[*DeviceList](ctx, c, "/api/v1/devices", url.Values{"filter": {q.Filter}, "client": {q.Client}})
 }

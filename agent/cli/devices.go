@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -13,6 +14,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/bridge/status"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 )
 
@@ -26,18 +28,18 @@ come first, and the reasons follow the table.
 
 FILTER matches part of the client id, user, address or rejection reason. If it
 matches one device, or is a whole client id, the command also shows that
-device's connection, last disconnect, subscriptions and queue. --node NAME
-omits the devices that are connected to other gateways.
+device's last message, its topics with their latest values, its connection and
+its session. --node NAME omits the devices that are connected to other gateways.
 
-A device is "offline" if it died or has missed its schedule. It has "left" if it
-said goodbye, stayed only for a moment, or was dismissed, and is "asleep" if it
-connects at regular intervals. It stays listed for a week, or until the whole
-site restarts.
+A device is "silent" if it is connected but has stopped publishing, and
+"offline" if it died or has missed its schedule. It has "left" if it said
+goodbye, stayed only for a moment, or was dismissed, and is "asleep" if it
+connects at regular intervals. It stays listed for a week.
 
-SEEN is the time since the device's last packet. PER MIN is its message rate
-over roughly the last minute. QoS lists the levels it uses: at QoS 0 the device
-gets no acknowledgment and does not resend a lost message. --wide adds the user
-and the number of messages on the current connection.
+SENT is the time since the device's last message; pings don't count. PER MIN is
+its recent message rate. QoS lists the levels it uses: at QoS 0 it does not
+resend a lost message. --wide adds the time since its last packet (SEEN), the
+user, and the number of messages on the current connection.
 `
 
 func newDevices() *cobra.Command {
@@ -59,7 +61,8 @@ func newDevices() *cobra.Command {
 	return withJSON(c)
 }
 
-// findDevices returns the devices that match filter. If it singles out a client id, those with the id have a Session.
+// findDevices returns the devices that match filter. If it singles out a client id, those with the id have a Session
+// and the values of their topics.
 func findDevices(ctx context.Context, client *api.Client, filter string) (*api.DeviceList, error) {
 	list, err := client.Devices(ctx, api.DeviceQuery{Filter: filter})
 	if err != nil || filter == "" {
@@ -72,7 +75,10 @@ func findDevices(ctx context.Context, client *api.Client, filter string) (*api.D
 	if id == "" || !slices.ContainsFunc(list.Devices, func(d api.Device) bool { return d.Client == id }) {
 		return list, nil
 	}
-	details, err := client.Devices(ctx, api.DeviceQuery{Filter: filter, Client: id})
+	details, err := client.Devices(ctx, api.DeviceQuery{Filter: filter, Client: id, Values: true})
+	if errors.Is(err, fault.Invalid) { // the gateway runs an earlier version
+		details, err = client.Devices(ctx, api.DeviceQuery{Filter: filter, Client: id})
+	}
 	if err != nil || len(details.Devices) == 0 {
 		return list, err
 	}
@@ -86,10 +92,10 @@ func findDevices(ctx context.Context, client *api.Client, filter string) (*api.D
 const maxClient, maxGateway = 15, 11
 
 func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
-	t := table{left: []int{1, 2, 3, 7}, wide: wide}
-	head := []string{"CLIENT", "STATE", "GATEWAY", "ADDRESS", "SEEN", "PER MIN", "QoS"}
+	t := table{left: []int{1, 2, 3, 8}, wide: wide}
+	head := []string{"CLIENT", "STATE", "GATEWAY", "ADDRESS", "SENT", "PER MIN", "QoS"}
 	if wide {
-		head = append(head, "USER", "MESSAGES")
+		head = append(head, "SEEN", "USER", "MESSAGES")
 	}
 	t.row(head...)
 	var notes human.Groups
@@ -100,14 +106,14 @@ func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
 			messages = human.Count(d.Messages)
 			rate = human.Count(int64(math.Round(d.Rate * 60)))
 		}
-		seen := "-"
-		if !d.Seen.IsZero() {
-			seen = human.Age(max(0, list.Time.Sub(d.Seen)))
+		sent := ageOrDash(d.Published, list.Time)
+		if d.Connected && d.Messages == 0 && d.Published.IsZero() {
+			sent = "never"
 		}
 		name := orDash(human.Printable(d.Client))
-		cells := []string{name, deviceState(&d), orDash(cmp.Or(d.Gateway, d.LastGateway)), orDash(d.Address), seen, rate, qosText(d.QoS)}
+		cells := []string{name, deviceState(&d), orDash(cmp.Or(d.Gateway, d.LastGateway)), orDash(d.Address), sent, rate, qosText(d.QoS)}
 		if wide {
-			cells = append(cells, orDash(human.Printable(d.User)), messages)
+			cells = append(cells, ageOrDash(d.Seen, list.Time), orDash(human.Printable(d.User)), messages)
 		} else {
 			cells[0], cells[2] = clip(cells[0], maxClient), clip(cells[2], maxGateway)
 		}
@@ -136,8 +142,18 @@ func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
 	}
 }
 
+// ageOrDash returns how long before now t was, or "-" for the zero time.
+func ageOrDash(t, now time.Time) string {
+	if t.IsZero() {
+		return "-"
+	}
+	return human.Age(max(0, now.Sub(t)))
+}
+
 func deviceState(d *api.Device) string {
 	switch {
+	case d.Silent:
+		return "silent"
 	case d.Connected:
 		return "connected"
 	case d.Rejected != "":
@@ -157,10 +173,24 @@ func showDevice(b *strings.Builder, d *api.Device, now time.Time) {
 	defer fields.write(b, colors{})
 	field := func(label, text string) { fields.add("  "+label, human.Printable(text)) }
 	when := func(t time.Time) string {
-		return fmt.Sprintf("%s (%s ago)", timeOfDay(t, now), human.Age(max(0, now.Sub(t))))
+		return fmt.Sprintf("%s (%s ago)", timeOfDay(t, now), ageOrDash(t, now))
+	}
+	switch {
+	case d.Published.IsZero():
+		field("last message", "none known")
+	case d.PublishedStale:
+		field("last message", when(d.Published)+", or later")
+	default:
+		field("last message", when(d.Published))
+	}
+	label := "topics"
+	for _, line := range topicLines(d, now) {
+		field(label, line)
+		label = ""
 	}
 	switch {
 	case d.Connected:
+		field("last packet", when(d.Seen))
 		field("connected since", when(d.Since))
 	case !d.Seen.IsZero():
 		field("offline since", when(d.Seen))
@@ -195,7 +225,7 @@ func showDevice(b *strings.Builder, d *api.Device, now time.Time) {
 		return
 	}
 	field("queue", queuedText(d.Session)+", "+human.Count(d.Session.InFlight)+" in flight")
-	label := "subscriptions"
+	label = "subscriptions"
 	for _, s := range d.Session.Subscriptions {
 		field(label, fmt.Sprintf("%s (QoS %d)", s.Filter, s.QoS))
 		label = ""
@@ -203,6 +233,38 @@ func showDevice(b *strings.Builder, d *api.Device, now time.Time) {
 	if len(d.Session.Subscriptions) == 0 {
 		field(label, "none")
 	}
+}
+
+// topicLines describes a device's topics and their latest values.
+func topicLines(d *api.Device, now time.Time) (lines []string) {
+	for _, topic := range d.Topics {
+		i := slices.IndexFunc(d.Latest, func(v api.TopicValue) bool { return v.Topic == topic })
+		if i < 0 {
+			lines = append(lines, topic+" (no value found)")
+			continue
+		}
+		v := d.Latest[i]
+		lines = append(lines, fmt.Sprintf("%s = %s (%s ago)", topic, valueText(v.Payload), ageOrDash(v.Time, now)))
+	}
+	if d.MoreTopics {
+		lines = append(lines, "and others")
+	}
+	if d.LatestProblem != "" {
+		lines = append(lines, "values may be missing or outdated: "+d.LatestProblem)
+	}
+	return lines
+}
+
+// valueText returns the start of a payload.
+func valueText(p api.Payload) string {
+	const maxCharacters, maxBinaryBytes = 200, 16
+	switch {
+	case p.Size == 0:
+		return "(empty)"
+	case p.Binary != nil:
+		return fmt.Sprintf("(binary) %s", clip(fmt.Sprintf("% x", p.Binary), 3*maxBinaryBytes+1))
+	}
+	return clip(p.Text, maxCharacters)
 }
 
 func queuedText(s *status.Session) string {

@@ -11,11 +11,17 @@ type Device struct {
 	User      string    `json:"user,omitempty"`
 	Address   string    `json:"address,omitempty"`
 	Connected bool      `json:"connected"`
-	Seen      time.Time `json:"seen,omitzero"`    // time of the last packet or disconnect, so an offline device is offline since then; zero if unknown
-	Messages  int64     `json:"messages"`         // received on this connection
-	QoS       []int     `json:"qos,omitempty"`    // QoS levels of those messages, ascending
-	Rate      float64   `json:"rate"`             // messages per second over roughly the last minute
-	Topics    []string  `json:"topics,omitempty"` // the first MaxDeviceTopics that it published to on its latest connection
+	Seen      time.Time `json:"seen,omitzero"` // time of the last packet or disconnect, so an offline device is offline since then; zero if unknown
+	Messages  int64     `json:"messages"`      // received on this connection
+	QoS       []int     `json:"qos,omitempty"` // QoS levels of those messages, ascending
+	Rate      float64   `json:"rate"`          // messages per second over roughly the last minute
+
+	// These cover its earlier connections too.
+	Published      time.Time `json:"published,omitzero"`        // time of its last message, to within a second; pings don't count; zero if none is known
+	PublishedStale bool      `json:"published_stale,omitempty"` // a gateway that went down may have received later ones
+	Silent         bool      `json:"silent,omitempty"`          // it is connected, but has not published for far longer than ever before
+	Topics         []string  `json:"topics,omitempty"`          // at most MaxDeviceTopics that it published to, starting with those of its latest connection
+	MoreTopics     bool      `json:"more_topics,omitempty"`     // it has others, or some that are too long to be listed
 
 	// Script is the same for offline clients that seem to be runs of one program, which takes a new client ID each
 	// time. A list shows only the latest run. The value is opaque, and "" for all other clients.

@@ -1,7 +1,7 @@
 // Package topics answers the web UI's questions about a site's data: which MQTT topics exist ([Browser.Tree]),
-// and which messages are stored for one of them ([Browser.History]).
+// which messages are stored for one of them ([Browser.History]), and what a device's topics hold ([Browser.Latest]).
 //
-// Both read the logs, so they work during an outage and cover all gateways of the site. Ingest does nothing
+// All read the logs, so they work during an outage and cover all gateways of the site. Ingest does nothing
 // for them. The tree's index is built by the requests themselves, each of which reads for a short time: first
 // the records that are new since the previous request, then older ones. An index that nobody asks for is
 // freed. The costs of this design are that a large log takes many requests to search, and that the tree lacks

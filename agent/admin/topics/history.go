@@ -56,7 +56,7 @@ type Waiting struct {
 
 // Message is one stored message.
 type Message struct {
-	Payload
+	api.Payload
 	Time      int64  `json:"time"` // when a gateway received it, in Unix milliseconds
 	Stream    string `json:"stream"`
 	Partition int32  `json:"partition"`

@@ -42,13 +42,13 @@ type entry struct {
 
 func (e *entry) bytes() int { return entryOverhead + len(e.topic) + len(e.preview) }
 
-// isOlderThan reports whether m is a later message than the entry's last one. Within a partition the offsets
-// decide, because clocks can go backward.
-func (e *entry) isOlderThan(m *tail.Message) bool {
-	if *e.log == m.Partition {
-		return m.Offset > e.offset
+// isLater reports whether m is later than the message with the given position and time. Within a partition the
+// offsets decide, because clocks can go backward.
+func isLater(m *tail.Message, log metadata.PartitionID, offset, unixMilli int64) bool {
+	if log == m.Partition {
+		return m.Offset > offset
 	}
-	return m.Time > e.time
+	return m.Time > unixMilli
 }
 
 // index holds the topics of the records that have been read so far. Those form one contiguous range in each
@@ -174,9 +174,14 @@ func (idx *index) seed() {
 		idx.unseeded = nil // frees the array
 	}
 	if m := idx.c.Retained.Peek(topic); m != nil && len(topic) <= maxTopicBytes {
-		idx.put(&tail.Message{Partition: m.Partition, Offset: m.Offset, Time: m.Time.UnixMilli(), Topic: topic,
-			Value: m.Payload[:min(len(m.Payload), previewBytes)], Size: len(m.Payload)})
+		idx.put(retainedMessage(m, previewBytes))
 	}
+}
+
+// retainedMessage converts a retained message, and keeps the first valueBytes of its payload.
+func retainedMessage(m *record.Message, valueBytes int) *tail.Message {
+	return &tail.Message{Partition: m.Partition, Offset: m.Offset, Time: m.Time.UnixMilli(), Topic: m.Topic,
+		Value: m.Payload[:min(len(m.Payload), valueBytes)], Size: len(m.Payload)}
 }
 
 // add counts a message from the log. Each must be added only once, in any order.
@@ -190,7 +195,7 @@ func (idx *index) put(m *tail.Message) *entry {
 		e = &entry{topic: m.Topic}
 		idx.entries.ReplaceOrInsert(e)
 		idx.bytes += e.bytes()
-	} else if !e.isOlderThan(m) {
+	} else if !isLater(m, *e.log, e.offset, e.time) {
 		return e
 	}
 	if idx.partitions[m.Partition] == nil {

@@ -1,19 +1,14 @@
 package topics
 
-import "unicode/utf8"
+import (
+	"unicode/utf8"
 
-// Payload is the beginning of a message's payload. It is in Text if it is valid UTF-8, and in Binary
-// otherwise.
-type Payload struct {
-	Text      string `json:"text,omitempty"`
-	Binary    []byte `json:"base64,omitempty"`
-	Size      int    `json:"size"`                // of the whole payload, in bytes
-	Truncated bool   `json:"truncated,omitempty"` // only the beginning is included
-}
+	"cistern/agent/api"
+)
 
 // newPayload returns the Payload for the first bytes of a payload of the given size.
-func newPayload(start string, size int) Payload {
-	p := Payload{Size: size, Truncated: len(start) < size}
+func newPayload(start string, size int) api.Payload {
+	p := api.Payload{Size: size, Truncated: len(start) < size}
 	text := start
 	if p.Truncated {
 		text = trimPartialRune(start)

@@ -57,7 +57,7 @@ type Node struct {
 
 // Last is a topic's last message.
 type Last struct {
-	Payload
+	api.Payload
 	AgeSeconds float64 `json:"age_seconds"`
 	Rate       float64 `json:"rate"`               // of this topic alone
 	Retained   bool    `json:"retained,omitempty"` // the topic has a retained message, which may be an earlier one

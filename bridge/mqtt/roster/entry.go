@@ -58,9 +58,12 @@ type Entry struct {
 	Sleep   time.Duration `json:"sleep,omitempty"`   // usual time between two connections
 	Regular uint8         `json:"regular,omitempty"` // how often it has slept for about that long, up to maxRegular
 
-	// Only the gateway of the latest connection knows these, which keeps snapshots small.
-	topics       []string
-	hasPublished bool
+	Activity
+
+	// Only the gateway of the latest connection knows these. They let Publish work without the lock.
+	hasPublished bool          // on this connection
+	noted        time.Duration // when Publish last set Published
+	ownTopics    int           // how many of Topics this connection has used; they come first
 }
 
 const (
@@ -174,7 +177,9 @@ func (e *Entry) follow(previous *Entry) {
 	e.Stays = previous.Stays
 	e.Sleep = previous.Sleep
 	e.Regular = previous.Regular
+	e.Activity = previous.Activity
 	if previous.Connected {
+		e.PublishedStale = true
 		e.Reason = "reconnected: " + previous.Gateway + " had failed, or had not noticed that it was gone"
 		e.Ended = e.Since
 		e.Stays = e.Stays || e.Since-previous.Since >= establishedAfter
@@ -217,10 +222,20 @@ func (e *Entry) end(now time.Duration, how End) {
 	e.Expected = how.Expected || wasOneShot
 }
 
+// presumeEnded marks the client as offline because its gateway is gone. silence is how old the last news of it is.
+func (e *Entry) presumeEnded(now, silence time.Duration, reason string) {
+	e.end(now, End{Reason: reason, Silence: silence})
+	e.Presumed = true
+	e.PublishedStale = true
+}
+
 // shift converts the entry's times to those of another roster.
 func (e *Entry) shift(by time.Duration) {
 	e.First += by
 	e.Since += by
 	e.Seen += by
 	e.Ended += by
+	if e.Published != 0 {
+		e.Published += by
+	}
 }

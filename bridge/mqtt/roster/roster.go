@@ -2,7 +2,6 @@ package roster
 
 import (
 	"cmp"
-	"hash/crc32"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -23,6 +22,10 @@ type Roster struct {
 	arrived int // connects since the last trim
 	peers   map[string]*peer
 	traffic traffic
+
+	// Snapshots would never be the same twice if each message changed the version: see shareActivity.
+	hasNewActivity bool
+	activityShared time.Duration
 }
 
 // New returns an empty roster for the named gateway.
@@ -48,29 +51,6 @@ func (r *Roster) Connect(c Client) *Entry {
 	return e
 }
 
-// maxTopicBytes is the length of the longest topic that is listed for a client.
-const maxTopicBytes = 128
-
-// Publish records the topic of a message. Calls for one connection must not be concurrent, which lets it skip
-// the lock unless the topic is new.
-func (r *Roster) Publish(e *Entry, topic []byte) {
-	fits := len(e.topics) < status.MaxDeviceTopics && len(topic) <= maxTopicBytes
-	isNew := fits && !slices.ContainsFunc(e.topics, func(t string) bool { return t == string(topic) })
-	if e.hasPublished && !isNew {
-		return
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if isNew {
-		e.topics = append(e.topics, string(topic))
-	}
-	if !e.hasPublished {
-		e.Topic = max(1, crc32.ChecksumIEEE(topic))
-		e.hasPublished = true
-		r.version.Changes++
-	}
-}
-
 // Disconnect records the end of a connection to this gateway.
 func (r *Roster) Disconnect(e *Entry, how End) {
 	r.mu.Lock()
@@ -91,6 +71,7 @@ func (r *Roster) Poll(received int64) {
 	now := r.now()
 	maps.DeleteFunc(r.entries, func(_ key, e *Entry) bool { return e.isExpired(now) })
 	r.excuseReplaced(now)
+	r.shareActivity(now)
 	r.trim(now, newcomers)
 	r.trim(now, established)
 	r.traffic.poll(now, received, r.hasPublisher(now))
@@ -172,7 +153,12 @@ func (r *Roster) device(e *Entry, at time.Time) status.Device {
 	now := at.Sub(r.start)
 	wall := func(t time.Duration) time.Time { return at.Add(t - now).UTC() }
 	d := status.Device{Client: e.ID, User: e.User, Address: e.Address, Connected: e.Connected, Since: wall(e.Since),
-		Protocol: e.Protocol, KeepAliveSeconds: int(e.KeepAlive / time.Second), Topics: slices.Clone(e.topics)}
+		Protocol: e.Protocol, KeepAliveSeconds: int(e.KeepAlive / time.Second), Topics: slices.Clone(e.Topics),
+		MoreTopics: e.MoreTopics, Silent: e.isSilent(now)}
+	if e.Published != 0 {
+		d.Published = wall(e.Published)
+		d.PublishedStale = e.PublishedStale
+	}
 	if e.Reason != "" {
 		d.LastDisconnect = status.Disconnect{Time: wall(e.Ended), Reason: e.Reason}
 	}

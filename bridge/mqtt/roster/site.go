@@ -155,8 +155,7 @@ func (r *Roster) presumeLost(gateway, reason string) {
 	now := r.now()
 	for _, e := range r.entries {
 		if e.Connected && e.Gateway == gateway {
-			e.end(now, End{Reason: reason, Silence: now - r.peers[gateway].at})
-			e.Presumed = true
+			e.presumeEnded(now, now-r.peers[gateway].at, reason)
 			r.version.Changes++
 		}
 	}

@@ -185,6 +185,7 @@ func (p *plant) Devices(_ context.Context, q api.DeviceQuery) *api.DeviceList {
 			d.KeepAliveSeconds = 60
 			d.Persistent = true
 			d.Topics = []string{fmt.Sprintf("bremen/line%d/press%d/temp", n/2+1, n+1)}
+			d.Published = d.Seen
 			if !d.Connected {
 				d.Seen = now.Add(-3 * time.Hour)
 				d.Absence = status.AbsenceExpected

@@ -3,6 +3,7 @@
 import {choice, field, fill, link, list, setText, showText} from './dom.js'
 import {get, repeat} from './server.js'
 import * as human from './human.js'
+import {preview} from './payload.js'
 
 const dialog = document.getElementById('device')
 const details = dialog.querySelector(':scope > div')
@@ -49,7 +50,7 @@ async function load() {
   const client = choice('device'), user = choice('user'), address = location.hash
   if (!dialog.open) return
   try {
-    const {time, devices, unreachable} = await get('devices', {site: true, client})
+    const {time, devices, unreachable} = await get('devices', {site: true, client, values: true})
     if (address !== location.hash) return
     const ofUser = devices.filter(d => (d.user ?? null) === user)
     const candidates = ofUser.length || user ? ofUser : devices // a link that was typed may lack the user
@@ -68,11 +69,13 @@ function show(d, now) {
   const session = d.session?.unknown ? undefined : d.session
   const when = time => `${moment(time, now)} (${age(time, now)} ago)`
   showState(details, d, now)
-  if (d.connected) setText(field(details, 'state'), `connected since ${when(d.since)}`)
+  if (d.connected) setText(field(details, 'state'), `${d.silent ? 'silent, but ' : ''}connected since ${when(d.since)}`)
   fill(details, {
     queued: queued(session),
     inFlight: session ? human.count(session.in_flight) : 'unknown',
     messages: d.connected ? human.count(d.messages) : '-',
+    published: d.published ? when(d.published) + (d.published_stale ? ', or later' : '') : 'none known',
+    seen: d.connected ? when(d.seen) : '-',
     disconnect: d.last_disconnect ? `${when(d.last_disconnect.time)}\n${d.last_disconnect.reason}` : 'none known',
     since: d.since && !d.connected ? when(d.since) : '-',
     schedule: d.sleep_seconds ? `usually back within ${human.seconds(d.sleep_seconds)}` : '-',
@@ -83,14 +86,24 @@ function show(d, now) {
     keepAlive: !d.protocol ? '-' : d.keep_alive_seconds ? `${d.keep_alive_seconds}s` : 'none',
     session: !d.session ? '-' : d.persistent ? 'persistent' : 'clean: it ends with the connection',
   })
-  field(details, 'topics').toggleAttribute('data-unknown', !d.topics)
-  list(field(details, 'topics'), d.topics ?? [], topic => topic, 'link', (a, topic) => {
-    a.href = link({tab: 'topics', topic})
-    setText(a, topic)
-  })
+  showTopics(d, now)
   const subscriptions = session?.subscriptions ?? []
   list(details.querySelector('tbody'), subscriptions, s => s.filter, 'subscription-row', (row, s) => fill(row, {filter: s.filter, qos: `QoS ${s.qos}`}))
   showText(field(details, 'none'), !subscriptions.length && (session ? 'None.' : 'Unknown.'))
+}
+
+function showTopics(d, now) {
+  field(details, 'topics').toggleAttribute('data-unknown', !d.topics && !d.more_topics)
+  list(field(details, 'topics'), d.topics ?? [], topic => topic, 'device-topic', (item, topic) => {
+    const latest = d.latest?.find(v => v.topic === topic)
+    field(item, 'topic').href = link({tab: 'topics', topic})
+    fill(item, {topic, age: latest ? `${age(latest.time, now)} ago` : 'no value found'})
+    showText(field(item, 'value'), latest && preview(latest))
+  })
+  showText(field(details, 'topicsNote'), [
+    d.more_topics && 'It has other topics too.',
+    d.latest_problem && `Values may be missing or outdated: ${d.latest_problem}`,
+  ].filter(Boolean).join(' '))
 }
 
 function queued(session) {
@@ -101,14 +114,14 @@ function queued(session) {
 // showState fills the fields state and reason in root. now is the gateway's time.
 export function showState(root, d, now) {
   const isOffline = !d.connected && !d.rejected
-  let state = d.connected ? 'connected' : 'rejected', reason = d.rejected
+  let state = d.silent ? 'silent' : d.connected ? 'connected' : 'rejected', reason = d.rejected
   if (d.rejected_count > 1) reason += `, ${human.plural(d.rejected_count, 'time')}`
   if (isOffline) {
     const isAsleep = d.sleep_seconds && d.absence !== 'unexpected'
     state = (isAsleep ? 'asleep' : 'offline') + (d.seen ? ` since ${moment(d.seen, now)}` : '')
     reason = d.sleep_seconds ? `usually back within ${human.seconds(d.sleep_seconds)}` : d.last_disconnect?.reason.split(':')[0]
   }
-  field(root, 'state').dataset.severity = d.rejected || d.absence === 'unexpected' ? 'warning' : isOffline ? 'info' : ''
+  field(root, 'state').dataset.severity = d.rejected || d.silent || d.absence === 'unexpected' ? 'warning' : isOffline ? 'info' : ''
   fill(root, {state, reason})
 }
 

@@ -38,7 +38,7 @@ async function search() {
 }
 
 function show({time, devices, total, unreachable}, wanted) {
-  const problems = devices.filter(d => d.rejected || d.absence === 'unexpected').length
+  const problems = devices.filter(d => d.rejected || d.silent || d.absence === 'unexpected').length
   const shown = showsAll ? devices : devices.slice(0, Math.max(rowsMax, Math.min(problems, problemRowsMax)))
   list(section.querySelector('tbody'), shown, d => JSON.stringify([d.client, d.user, d.gateway, d.rejected && d.address]), 'device-row', (row, d) => {
     showState(row, d, time)
@@ -48,7 +48,7 @@ function show({time, devices, total, unreachable}, wanted) {
       gateway: d.gateway ?? d.last_gateway ?? '-',
       user: d.user ?? '-',
       address: d.address ?? '-',
-      seen: d.seen ? `${age(d.seen, time)} ago` : '-',
+      published: d.published ? `${age(d.published, time)} ago` : d.connected && !d.messages ? 'never' : '-',
       rate: d.connected ? human.rate(d.rate) : '-',
       qos: d.qos?.join(', ') ?? '-',
     })
