@@ -69,6 +69,7 @@ type Agent struct {
 	metrics     *metrics.Set
 	problems    *mqtt.Problems
 	roster      *roster.Roster
+	rosterFile  *roster.File
 	warnings    *warn.Health
 	credentials certs.CredentialSet
 

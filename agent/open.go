@@ -30,6 +30,7 @@ import (
 	"cistern/agent/uplink"
 	"cistern/bridge/downlink"
 	"cistern/bridge/interest"
+	"cistern/bridge/mqtt/roster"
 	"cistern/firmware/board"
 	"cistern/gossip/base/fault"
 	"cistern/gossip/base/quota"
@@ -249,6 +250,7 @@ func (a *Agent) openDownlink() error {
 
 // openServers configures the servers for devices and for operators. They don't listen yet.
 func (a *Agent) openServers() (err error) {
+	a.rosterFile = roster.OpenFile(a.roster, a.config.Gateway.Data, a.log)
 	a.servers = servers.New(&a.config, a.version, servers.Parts{
 		Store:     a.store,
 		DiskQuota: a.diskQuota,
@@ -271,6 +273,8 @@ func (a *Agent) openServers() (err error) {
 		Roster:    a.roster,
 		Metrics:   a.metrics,
 		Logger:    a.log,
+
+		SaveRoster: a.rosterFile.Save,
 	})
 	a.status, err = admin.NewServer(&a.config, a.access.Verifier)
 	return err
@@ -306,6 +310,7 @@ func (a *Agent) openHealth() error {
 		Rollouts:    a.rollouts,
 		Servers:     a.servers,
 		Roster:      a.roster,
+		SaveRoster:  a.rosterFile.Save,
 		Users:       a.access.Users,
 		Credentials: &a.credentials,
 		Downlink:    a.downlink,

@@ -113,6 +113,7 @@ func (a *Agent) start(parts *part.Supervisor) {
 	a.upstream.Start(parts.Start)
 	parts.Start(part.SiteConfig, a.rollouts.Run)
 	a.reporter.Start(parts.Start)
+	parts.Start(part.DeviceList, a.rosterFile.Run)
 	parts.Start(part.Watch, a.watch)
 	parts.Start(part.JournalCheck, func(ctx context.Context) error { return a.heartbeat.CheckJournal(ctx, a.store.AwaitCommitters) })
 }

@@ -54,6 +54,7 @@ func (a *Agent) stop(parts *part.Supervisor, cause error) error {
 	if event.Kind == board.PowerFailed {
 		limits = &powerFailStop
 		a.reporter.Reports.SkipLast()
+		a.rosterFile.SkipLast()
 	}
 	a.log.Info("stopping")
 	a.heartbeat.Expect(process.MaxStop, "the stop")

@@ -49,5 +49,6 @@ func (r *Reporter) dismissLocal(_ context.Context, req api.DismissRequest) (resp
 		r.cfg.Logger.Warn("an operator has dismissed a warning", "code", string(w.Code), "detail", w.Detail)
 	}
 	r.cfg.Roster.Dismiss()
+	r.cfg.SaveRoster()
 	return response, fault.OutcomeUnknown.Wrap(errors.Join(r.store.DismissLosses(), r.cfg.Uplink.Dismiss(), r.dismissIncidents()))
 }

@@ -74,6 +74,7 @@ type Config struct {
 	Rollouts    Rollouts
 	Servers     Servers
 	Roster      *roster.Roster
+	SaveRoster  func() // see roster.File.Save
 	Users       *users.Store
 	Credentials *certs.CredentialSet
 	Downlink    *downlink.Downlink

@@ -48,6 +48,7 @@ var (
 	Site = ID{name: "site", stage: Membership}
 
 	JournalCheck = ID{name: "journal check", stage: Storage}
+	DeviceList   = ID{name: "device list", stage: Storage}
 	Watch        = ID{name: "watch", stage: Storage}
 	Board        = ID{name: "board", stage: Storage}
 	SiteConfig   = ID{name: "site config", stage: Storage, cancelEarly: true}

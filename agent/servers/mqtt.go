@@ -132,6 +132,7 @@ func (s *Servers) ForgetDevice(ctx context.Context, o api.DeviceRequest) error {
 	if err := server.Forget(ctx, o.Client); err != nil {
 		return err
 	}
+	s.SaveRoster()
 	s.Logger.Info("mqtt: the operator has freed a client id", "client", o.Client)
 	return nil
 }

@@ -57,6 +57,8 @@ type Parts struct {
 	Roster   *roster.Roster
 	Metrics  *metrics.Set
 	Logger   *slog.Logger
+
+	SaveRoster func() // see roster.File.Save
 }
 
 // Servers serves other gateways from Start, and clients from Listen.

@@ -32,6 +32,7 @@ func (b *Browser) Latest(ctx context.Context, names []string, published time.Tim
 	if len(unread) > 0 && !published.IsZero() {
 		for _, r := range unread {
 			r.SkipAfter(published)
+			_ = b.c.Retained.CatchUp(r.Partition) // if the log is unavailable, reading it reports that
 		}
 		_, olderErr := s.run(ctx, unread)
 		err = errors.Join(err, olderErr)

@@ -20,10 +20,13 @@
 // with the next exchange. When a gateway dies, the others therefore know which devices it had, and a gateway
 // that restarts gets the roster back from them.
 //
-// The roster is kept only in memory. In a replicated table, every connect and disconnect would cost a write on
-// each gateway's flash. It is empty after a standalone gateway or a whole site has restarted.
+// # Restarts
+//
+// In a replicated table, every connect and disconnect would cost a write on each gateway's flash. Instead each
+// gateway saves its roster to a [File] now and then, for when a standalone gateway or a whole site restarts.
 //
 // All times are read from the monotonic clock, so neither a clock step nor skew between gateways affects them.
+// The wall clock only tells how long the site was down, which changes the times that are shown, but not who is missing.
 //
 // # Memory
 //

@@ -58,6 +58,9 @@ type Entry struct {
 	Sleep   time.Duration `json:"sleep,omitempty"`   // usual time between two connections
 	Regular uint8         `json:"regular,omitempty"` // how often it has slept for about that long, up to maxRegular
 
+	Restored bool          `json:"restored,omitempty"` // it was read from a File, and the client has not connected since
+	Downtime time.Duration `json:"downtime,omitempty"` // how long the site has been down since Ended; that is not the client's fault
+
 	Activity
 
 	// Only the gateway of the latest connection knows these. They let Publish work without the lock.
@@ -122,13 +125,16 @@ func (e *Entry) wasActive() bool {
 // isEstablished reports whether the client has shown that it is more than a passing client ID.
 func (e *Entry) isEstablished() bool { return e.Stays || e.Regular >= minRegular }
 
+// away returns how long an offline client has had to reconnect.
+func (e *Entry) away(now time.Duration) time.Duration { return now - e.Ended - e.Downtime }
+
 // isUnexpected reports whether the client is offline although it should be connected by now.
 func (e *Entry) isUnexpected(now time.Duration) bool {
 	if e.Connected || e.Excused || e.isObserver() {
 		return false
 	}
 	died := !e.Expected && e.wasActive()
-	overdue := now-e.Seen > lateSleeps*e.Sleep
+	overdue := now-e.Seen-e.Downtime > lateSleeps*e.Sleep
 	switch {
 	case e.Regular >= minRegular:
 		return overdue
@@ -143,7 +149,7 @@ func (e *Entry) isMissing(now, grace time.Duration) bool {
 	if e.Presumed { // the client itself may need this long to notice
 		grace += e.KeepAlive * 3 / 2
 	}
-	return e.isUnexpected(now) && now-e.Ended >= grace
+	return e.isUnexpected(now) && e.away(now) >= grace
 }
 
 // absence returns status.Device.Absence for an offline client.
@@ -165,9 +171,9 @@ func (e *Entry) isDisposable(now time.Duration) bool {
 
 func (e *Entry) isExpired(now time.Duration) bool {
 	if e.isDisposable(now) {
-		return now-e.Ended > keepGeneratedFor
+		return e.away(now) > keepGeneratedFor
 	}
-	return !e.Connected && now-e.Ended > keepFor
+	return !e.Connected && e.away(now) > keepFor
 }
 
 // follow copies the client's history from its previous entry to that of its new connection.
@@ -187,7 +193,9 @@ func (e *Entry) follow(previous *Entry) {
 	}
 	e.Reason = previous.Reason
 	e.Ended = previous.Ended
-	e.learnSleep(e.Since - previous.Seen)
+	if !previous.Restored { // otherwise it may have tried earlier
+		e.learnSleep(e.Since - previous.Seen)
+	}
 }
 
 // learnSleep updates the schedule with the length of an absence. A well-known schedule survives one exception.
@@ -231,11 +239,16 @@ func (e *Entry) presumeEnded(now, silence time.Duration, reason string) {
 
 // shift converts the entry's times to those of another roster.
 func (e *Entry) shift(by time.Duration) {
-	e.First += by
-	e.Since += by
-	e.Seen += by
-	e.Ended += by
-	if e.Published != 0 {
-		e.Published += by
+	for _, t := range e.times() {
+		*t += by
 	}
+}
+
+// times returns the fields that hold a point in time.
+func (e *Entry) times() []*time.Duration {
+	all := []*time.Duration{&e.First, &e.Since, &e.Seen, &e.Ended}
+	if e.Published != 0 {
+		all = append(all, &e.Published)
+	}
+	return all
 }

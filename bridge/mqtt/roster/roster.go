@@ -22,6 +22,7 @@ type Roster struct {
 	arrived int // connects since the last trim
 	peers   map[string]*peer
 	traffic traffic
+	origin  *origin // nil unless the roster continues from this gateway's own File
 
 	// Snapshots would never be the same twice if each message changed the version: see shareActivity.
 	hasNewActivity bool
@@ -69,6 +70,7 @@ func (r *Roster) Poll(received int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := r.now()
+	r.updateDowntime(time.Now())
 	maps.DeleteFunc(r.entries, func(_ key, e *Entry) bool { return e.isExpired(now) })
 	r.excuseReplaced(now)
 	r.shareActivity(now)

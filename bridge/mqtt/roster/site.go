@@ -91,13 +91,17 @@ func (r *Roster) Merge(gateway string, known Version, s Snapshot) {
 	if s.Version == known {
 		return
 	}
+	isSenior := s.Now > now
+	if isSenior {
+		r.dropRestored()
+	}
 	p.version = s.Version
 	p.ownChanges = r.version.Changes
 	connected := map[key]bool{}
 	for _, e := range s.Entries {
 		e.shift(now - s.Now)
 		connected[e.key()] = e.Connected
-		r.mergeEntry(gateway, &e)
+		r.mergeEntry(gateway, isSenior, &e)
 	}
 	for k, e := range r.entries {
 		if e.Connected && e.Gateway == gateway && !connected[k] { // it has moved on, or was not worth remembering
@@ -108,8 +112,9 @@ func (r *Roster) Merge(gateway string, known Version, s Snapshot) {
 	r.trim(now, newcomers)
 }
 
-// mergeEntry adds an entry from the snapshot of sender, unless the roster knows better. r.mu must be held.
-func (r *Roster) mergeEntry(sender string, theirs *Entry) {
+// mergeEntry adds an entry from the snapshot of sender, unless the roster knows better. isSenior says that the
+// sender has been running for longer than this gateway. r.mu must be held.
+func (r *Roster) mergeEntry(sender string, isSenior bool, theirs *Entry) {
 	ours := r.entries[theirs.key()]
 	take := false
 	switch {
@@ -128,11 +133,11 @@ func (r *Roster) mergeEntry(sender string, theirs *Entry) {
 		ours.Forgotten = ours.Forgotten || theirs.Forgotten
 		theirs.Excused = ours.Excused
 		theirs.Forgotten = ours.Forgotten
-		take = ours.Presumed && !theirs.Presumed
+		take = (ours.Presumed && !theirs.Presumed) || (ours.Restored && theirs.Restored)
 	default:
 		take = theirs.Seen > ours.Seen
 	}
-	if take {
+	if take && (isSenior || !theirs.Restored) { // see dropRestored
 		r.entries[theirs.key()] = theirs
 	}
 }
