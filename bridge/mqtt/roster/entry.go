@@ -146,8 +146,11 @@ func (e *Entry) isUnexpected(now time.Duration) bool {
 
 // isMissing reports whether the client is unexpectedly offline, and has had the time to reconnect.
 func (e *Entry) isMissing(now, grace time.Duration) bool {
-	if e.Presumed { // the client itself may need this long to notice
+	switch {
+	case e.Presumed: // the client itself may need this long to notice
 		grace += e.KeepAlive * 3 / 2
+	case e.Restored: // it was saved as soon as it died, and would have been saved again if it had returned
+		grace = 0
 	}
 	return e.isUnexpected(now) && e.away(now) >= grace
 }

@@ -97,7 +97,7 @@ func (f *File) Run(ctx context.Context) error {
 		}
 	}
 	if !f.skipLast.Load() {
-		f.Save()
+		f.save(true)
 	}
 	return nil
 }
@@ -116,12 +116,15 @@ func (f *File) isDue(allowance *rate.Limiter) bool {
 func (f *File) SkipLast() { f.skipLast.Store(true) }
 
 // Save writes the roster now, for example so that a power cut can't undo an operator's command.
-func (f *File) Save() {
+func (f *File) Save() { f.save(false) }
+
+func (f *File) save(atStop bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.tried = time.Now()
 	current := f.roster.summarize()
 	s := f.roster.save()
+	s.AtStop = atStop
 	if len(s.Entries) == 0 && current == f.content {
 		return
 	}

@@ -10,6 +10,7 @@ type saved struct {
 	Time    time.Time     `json:"time"` // of Now, by the wall clock
 	Now     time.Duration `json:"now"`  // on the same scale as the times in Entries
 	Entries []Entry       `json:"entries"`
+	AtStop  bool          `json:"at_stop,omitempty"` // the gateway had just disconnected its clients
 }
 
 // origin relates a roster to the one that it was restored from.
@@ -42,7 +43,9 @@ func (r *Roster) restore(s saved) {
 		if e.Connected {
 			e.presumeEnded(s.Now, 0, e.Gateway+" went down")
 		}
-		e.Presumed = e.Presumed || e.away(s.Now) < reconnectGrace // the shutdown has disconnected it
+		if s.AtStop && !e.Restored && e.away(s.Now) < reconnectGrace { // probably by the stop
+			e.Presumed = true
+		}
 		e.Restored = true
 		e.shift(-s.Now)
 		e.Downtime += r.now() // opening the journal can take minutes

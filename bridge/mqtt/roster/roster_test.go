@@ -448,4 +448,60 @@ func TestTopicsOfAClient(t *testing.T) {
 	if got, want := strings.Join(r.Describe(e).Topics, " "), "a b c d e f g h"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
+	r.Disconnect(e, lost)
+	e = publisher(r, "press", "c")
+	r.Publish(e, []byte("new"))
+	if d, want := r.Describe(e), "c new a b d e f g"; strings.Join(d.Topics, " ") != want || !d.MoreTopics {
+		t.Errorf("after a reconnect: got %q and more: %t, want %q and more", d.Topics, d.MoreTopics, want)
+	}
+}
+
+func TestLastMessage(t *testing.T) {
+	// send publishes after each pause.
+	send := func(s *site, e *Entry, pauses ...time.Duration) {
+		for _, pause := range pauses {
+			s.pass(pause)
+			s.a.Publish(e, []byte("press"))
+		}
+	}
+	wantSilent := func(s *site, e *Entry, after time.Duration, want bool) {
+		s.t.Helper()
+		s.pass(after)
+		if d := s.a.Describe(e); d.Silent != want {
+			s.t.Fatalf("silent is %t after %s", d.Silent, time.Since(d.Published))
+		}
+	}
+	inSite(t, "a sensor only pings", func(s *site) {
+		e := sensor(s.a, "press")
+		send(s, e, step, step, step)
+		last := time.Now()
+		wantSilent(s, e, 50*time.Second, false)
+		wantSilent(s, e, 20*time.Second, true)
+		s.a.Disconnect(e, lost)
+		e = subscriber(s.a, "press")
+		wantSilent(s, e, step, false)
+		wantSilent(s, e, time.Minute, true)
+		if d := s.a.Describe(e); !d.Published.Equal(last) || d.PublishedStale {
+			s.t.Errorf("got the last message at %s, stale: %t; want %s", d.Published, d.PublishedStale, last)
+		}
+		send(s, e, 0)
+		wantSilent(s, e, 0, false)
+	})
+	inSite(t, "irregular clients are not silent", func(s *site) {
+		valve, once, door := subscriber(s.a, "valve"), sensor(s.a, "once"), sensor(s.a, "door")
+		send(s, door, step, 14*time.Hour, step, step)
+		for _, e := range []*Entry{valve, once, door} {
+			wantSilent(s, e, 12*time.Hour, false)
+		}
+	})
+	inSite(t, "its gateway dies", func(s *site) {
+		send(s, sensor(s.a, "press"), time.Hour, step)
+		last := time.Now()
+		s.pass(2 * time.Minute)
+		delete(s.rosters, "a")
+		s.pass(step)
+		if d := s.b.Offline()[0]; !d.Published.Equal(last) || !d.PublishedStale || len(d.Topics) != 1 {
+			s.t.Errorf("got %+v, want a topic, and a stale last message at %s", d, last)
+		}
+	})
 }
