@@ -4,15 +4,68 @@ package agent
 
 import (
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/roster"
 	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 )
+
+// wantLatest waits until a gateway shows the last message of a device, and these values, as "TOPIC=VALUE".
+func (a *Agent) wantLatest(t *testing.T, id string, want ...string) (d api.Device) {
+	t.Helper()
+	var got []string
+	isShown := func() bool {
+		list, err := api.NewClient(a.status.Socket).Devices(t.Context(), api.DeviceQuery{Client: id, Values: true})
+		if err != nil || len(list.Devices) != 1 {
+			return false
+		}
+		d, got = list.Devices[0], nil
+		for _, v := range d.Latest {
+			got = append(got, v.Topic+"="+v.Text)
+		}
+		slices.Sort(got)
+		return !d.Published.IsZero() && slices.Equal(got, want)
+	}
+	if !await.Until(isShown) {
+		t.Fatalf("%s shows %+v with the values %q, want %q", a.config.Gateway.Name, d, got, want)
+	}
+	return d
+}
+
+// A gateway knows a device's last message after a restart. It has saved an operator's command by the time it responds.
+func TestDevicesAfterRestart(t *testing.T) {
+	t.Parallel()
+	a := newAgent(t, "")
+	stop := run(t, a)
+	for _, id := range []string{"boiler", "retired"} {
+		c := dialMQTT(a.awaitMQTT(t), "hall", id, true)
+		defer c.close()
+		c.publish(id+"/temp", []byte("71"), false)
+		await.NoError(t, c.err)
+	}
+	before := a.wantLatest(t, "boiler", "boiler/temp=71")
+	stop()
+
+	a = New(a.config, "test", testLog(t))
+	run(t, a)
+	pinging := dialMQTT(a.awaitMQTT(t), "hall", "boiler", true)
+	defer pinging.close()
+	if after := a.wantLatest(t, "boiler", "boiler/temp=71"); !after.Published.Before(after.Since) {
+		t.Errorf("got the last message at %s, want %s", after.Published, before.Published)
+	}
+	await.NoError(t, api.ForgetDevice.Send(t.Context(), api.NewClient(a.status.Socket), api.DeviceRequest{Client: "retired"}))
+	afterPowerCut := roster.New("")
+	roster.OpenFile(afterPowerCut, a.config.Gateway.Data, a.log)
+	if got := afterPowerCut.Offline(); len(got) != 1 || got[0].Client != "boiler" {
+		t.Errorf("the file has %+v, want only boiler", got)
+	}
+}
 
 // Every gateway of a site lists a device that has died at another one, and counts the queue of its session.
 func TestOfflineDevicesInSite(t *testing.T) {
@@ -31,6 +84,9 @@ func TestOfflineDevicesInSite(t *testing.T) {
 	press.send((&packet.Publish{Topic: []byte("valve/a")}).AppendTo(nil, packet.V311)) // QoS 0 is not queued
 	press.publish("valve/a", []byte("2"), false)
 	await.NoError(t, press.err)
+	for _, a := range gateways {
+		a.wantLatest(t, "press", "other=1", "valve/a=2", "valve/b=1", "valve/c=1")
+	}
 	press.close()
 
 	for _, a := range gateways {
@@ -51,6 +107,9 @@ func TestOfflineDevicesInSite(t *testing.T) {
 			}
 		}
 		find("press", "connection lost")
+		if got.Published.IsZero() || len(got.Topics) != 4 {
+			t.Errorf("%s knows the last message at %s and the topics %q, want a time and 4", a.config.Gateway.Name, got.Published, got.Topics)
+		}
 		find("valve", "clean disconnect")
 		want := &status.Session{Subscriptions: []status.Subscription{{Filter: "valve/#", QoS: 1}}, Queued: 4}
 		if !reflect.DeepEqual(got.Session, want) {

@@ -28,8 +28,8 @@ import (
 func TestWebUIFollowsMQTTAccess(t *testing.T) {
 	t.Parallel()
 	passwords, acl := newPasswordFile(t), filepath.Join(t.TempDir(), "acl")
-	passwords.write("anna=a", "watcher=w", "press=p", "most=m")
-	await.NoError(t, os.WriteFile(acl, []byte(webUIACL+"user most\ntopic read #\ntopic deny secret/#\n"), 0o600))
+	passwords.write("anna=a", "watcher=w", "press=p", "most=m", "oven=oven")
+	await.NoError(t, os.WriteFile(acl, []byte(webUIACL+"user oven\ntopic write oven/#\nuser most\ntopic read #\ntopic deny secret/#\ntopic deny oven/#\n"), 0o600))
 	gateways := runTwo(t, func(_ int, c *config.Config) {
 		c.MQTT.Listeners = []mqtt.Listener{{Address: "127.0.0.1:0"}}
 		c.MQTT.PasswordFile, c.MQTT.ACLFile, c.Status.HTTP = passwords.path, acl, "127.0.0.1:0"
@@ -47,6 +47,10 @@ func TestWebUIFollowsMQTTAccess(t *testing.T) {
 	a.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Timestamp: 1, Key: []byte("public/named"), Headers: sender})
 	a.publish(t, 0, "public/temp", "open-value")
 	a.publish(t, 0, "secret/recipe", "secret-value")
+	device := dialMQTT(gateways[1].awaitMQTT(t), "oven", "oven", true)
+	defer device.close()
+	device.publish("oven/recipe", []byte("secret-value"), false)
+	await.NoError(t, device.err)
 	a.append(t, metadata.PartitionID{Stream: metadata.ReceiptsStream},
 		batch.Record{Timestamp: 1, Key: []byte(downlink.ReceiptKey("default", "1")), Value: []byte(`{"topic":"secret/set"}`)})
 
@@ -57,6 +61,7 @@ func TestWebUIFollowsMQTTAccess(t *testing.T) {
 		noUplink      = http.StatusConflict // the request was allowed
 	)
 	revealing := []string{tree, history, tail, "GET /api/v1/tail?last=9&follow=false&stream=mqtt", devices, "GET /api/v1/devices?gateway=g1",
+		devices + "&client=oven&values=true", "GET /api/v1/devices?gateway=g1&client=oven&values=true",
 		"GET /api/v1/status", "GET /api/v1/status?gateway=g1", "GET /api/v1/report", "GET /health", "GET /api/v1/fleet",
 		tail + "&stream=cistern-receipts", tail + "&filter=cistern-receipts/%2B/1", tail + "&filter=public/named"}
 	for _, request := range revealing {

@@ -115,7 +115,9 @@ func (f *fakeGateway) Status() *api.Document {
 func (f *fakeGateway) Devices(_ context.Context, q api.DeviceQuery) *api.DeviceList {
 	all := []status.Device{
 		{Client: "press-7", User: "hall-1", Address: "10.0.0.17", Connected: true, Seen: time.Now().Add(-12 * time.Second), Messages: 48211, QoS: []int{0, 1}, Rate: 2.5,
-			Since: time.Now().Add(-time.Hour), Protocol: "5.0", KeepAliveSeconds: 60},
+			Since: time.Now().Add(-time.Hour), Protocol: "5.0", KeepAliveSeconds: 60,
+			Published: time.Now().Add(-40 * time.Second), Topics: []string{"hall/temp", "hall/raw", "hall/\x1b[2J"}, MoreTopics: true},
+		{Client: "boiler", Address: "10.0.0.19", Connected: true, Silent: true, Seen: time.Now(), Published: time.Now().Add(-3 * time.Hour)},
 		{Client: "valve-3", Seen: time.Now().Add(-26 * time.Hour), Persistent: true},
 		{Client: "meter", Address: "10.0.0.18", Connected: true, Seen: time.Now()},
 		{Client: "meter-2", Seen: time.Now().Add(-time.Hour), Absence: status.AbsenceUnexpected, LastGateway: "gateway-2",
@@ -123,9 +125,16 @@ func (f *fakeGateway) Devices(_ context.Context, q api.DeviceQuery) *api.DeviceL
 	}
 	if q.Client != "" {
 		all[0].Session = &status.Session{Subscriptions: []status.Subscription{{Filter: "press/\x1b[2J", QoS: 1}}, InFlight: 2, Queued: 1204}
-		all[1].Session, all[2].Session = &status.Session{Incomplete: true}, &status.Session{Unknown: true}
+		all[2].Session, all[3].Session = &status.Session{Incomplete: true}, &status.Session{Unknown: true}
 	}
-	return admin.ListDevices(slices.Values(all), f.doc.MQTT.Problems, q)
+	list := admin.ListDevices(slices.Values(all), f.doc.MQTT.Problems, q)
+	if q.Values && q.Client == "press-7" { // there are no logs to search
+		list.Devices[0].Latest = []api.TopicValue{
+			{Topic: "hall/temp", Time: list.Time.Add(-time.Hour), Payload: api.Payload{Text: "71\n\x1b[2J", Size: 7}},
+			{Topic: "hall/raw", Time: list.Time.Add(-time.Hour), Payload: api.Payload{Binary: []byte{0xff, 1}, Size: 2}},
+		}
+	}
+	return list
 }
 
 // Tail implements admin.Gatherer.

@@ -526,16 +526,34 @@ components:
         last_gateway:
           description: of an offline device
           type: string
+        latest:
+          description: '`latest` has the latest message on each of `topics`, whoever published it. It is set only if values were requested. It lacks a topic if a short search has found no message, or if the client may not read it.'
+          items:
+            $ref: '#/components/schemas/TopicValue'
+          type: array
+        latest_problem:
+          description: why `latest` may be incomplete or outdated, such as an unavailable partition
+          type: string
         messages:
           description: received on this connection
           format: int64
           type: integer
+        more_topics:
+          description: it has others, or some that are too long to be listed
+          type: boolean
         persistent:
           description: it has a session that outlives the connection
           type: boolean
         protocol:
           description: 'its MQTT version: 3.1, 3.1.1 or 5.0'
           type: string
+        published:
+          description: time of its last message, to within a second; pings don't count; zero if none is known
+          format: date-time
+          type: string
+        published_stale:
+          description: a gateway that went down may have received later ones
+          type: boolean
         qos:
           description: '`qos` levels of those messages, ascending'
           items:
@@ -563,6 +581,9 @@ components:
           allOf:
             - $ref: '#/components/schemas/status.Session'
           description: set only if the device's details were requested
+        silent:
+          description: it is connected, but has not published for far longer than ever before
+          type: boolean
         since:
           description: start of the current or last connection
           format: date-time
@@ -572,7 +593,7 @@ components:
           format: int64
           type: integer
         topics:
-          description: the first `8` that it published to on its latest connection
+          description: at most `8` that it published to, starting with those of its latest connection
           items:
             type: string
           type: array
@@ -2438,6 +2459,32 @@ components:
         - topic
         - key
         - value
+      type: object
+    TopicValue:
+      description: TopicValue is a stored message.
+      properties:
+        base64:
+          format: byte
+          type: string
+        size:
+          description: of the whole payload, in bytes
+          format: int64
+          type: integer
+        text:
+          type: string
+        time:
+          description: by the clock of the gateway that received it
+          format: date-time
+          type: string
+        topic:
+          type: string
+        truncated:
+          description: only the beginning is included
+          type: boolean
+      required:
+        - topic
+        - time
+        - size
       type: object
     Traffic:
       description: Traffic describes how regularly records have been arriving.
@@ -5055,6 +5102,12 @@ paths:
           name: client
           schema:
             type: string
+        - description: Whether to include the latest message on each of the device's topics. Needs `client`.
+          in: query
+          name: values
+          schema:
+            default: false
+            type: boolean
         - description: Whether to include the devices of all gateways of the site.
           in: query
           name: site

@@ -17,6 +17,7 @@ import (
 
 	"cistern/agent/admin/tail"
 	"cistern/agent/admin/tail/tailtest"
+	"cistern/agent/api"
 	"cistern/bridge/record"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
@@ -330,4 +331,69 @@ func TestHistoryOfLargeMessages(t *testing.T) {
 	if m := h.Messages[1]; m.Text != strings.Repeat("€", maxPayloadBytes/3) || !m.Truncated || m.Size != 900_000 {
 		t.Errorf("a large payload: got %d bytes of text, size %d, truncated %t; want whole characters", len(m.Text), m.Size, m.Truncated)
 	}
+}
+
+// latest returns the result of Latest in one line, such as "a=1 b=2".
+func (s *site) latest(published time.Time, viewer api.Viewer, topics ...string) string {
+	values, problem := s.Latest(s.t.Context(), topics, published, viewer)
+	var parts []string
+	for _, v := range values {
+		parts = append(parts, v.Topic+"="+v.Text)
+	}
+	return strings.Join(parts, " ") + problem
+}
+
+func TestLatest(t *testing.T) {
+	s := newSite(t, 0)
+	s.retained["kept"] = &record.Message{Topic: "kept", Payload: []byte("0")}
+	s.retained["a/b"] = &record.Message{Topic: "a/b", Payload: []byte("older"), Time: time.Now().Add(-time.Hour)}
+	for _, m := range []string{"a/b=1", "a/bc=2", "a/b=3", "a/b/c=4", "long=" + strings.Repeat("x", 2*latestBytes)} {
+		topic, payload, _ := strings.Cut(m, "=")
+		s.publish(topic, payload)
+	}
+	replayed := logtest.Record(time.Now().UnixMilli(), "a/b", "replayed")
+	replayed.Headers = []batch.RecordHeader{{Key: record.HeaderReplayed, Value: []byte("x")}}
+	s.logs[1].Append(replayed)
+	for _, test := range []struct {
+		viewer api.Viewer
+		want   string
+	}{
+		{nil, "a/bc=2 a/b=3 kept=0 long=" + strings.Repeat("x", latestBytes)},
+		{prefixViewer("a/bc"), "a/bc=2"},
+	} {
+		if got := s.latest(time.Time{}, test.viewer, "a/bc", "none", "a/b", "kept", "long"); got != test.want {
+			t.Errorf("viewer %v: got %q, want %q", test.viewer, got, test.want)
+		}
+	}
+}
+
+// slowLog takes a while for each read.
+type slowLog struct{ *logtest.Log }
+
+func (l slowLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, error) {
+	time.Sleep(searchTime / 10)
+	return l.Log.Read(offset, buf, maxBytes)
+}
+
+// The last message of a device that died long ago is behind more records than a search has time for.
+func TestLatestInABusyLog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 0)
+		s.c.Stored = func(context.Context, string) ([]*tail.Range, error) {
+			return []*tail.Range{{Log: slowLog{&s.logs[0]}, End: s.logs[0].HighWatermark()}}, nil
+		}
+		s.publish("temp", "71")
+		s.publish("status", "online")
+		published := time.Now()
+		time.Sleep(time.Hour)
+		s.publish("status", "offline")
+		s.retained["status"] = &record.Message{Topic: "status", Payload: []byte("offline"), Offset: 2}
+		s.publishMany(100_000, "other/%d", "1")
+		if got, want := s.latest(time.Time{}, nil, "temp"), ""; got != want {
+			t.Errorf("without the time of the last message: got %q, want the search to give up", got)
+		}
+		if got, want := s.latest(published, nil, "temp", "status"), "temp=71 status=offline"; got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	})
 }

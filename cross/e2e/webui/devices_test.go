@@ -13,6 +13,8 @@ func TestDeviceDetails(t *testing.T) {
 	const row, dialog = "#devices tbody tr:nth-child(2)", `document.querySelector("#device")`
 	b.awaitText(row, "offline since ")
 	b.awaitText(row, "keep-alive timeout")
+	b.awaitText("#devices tbody tr:nth-child(3)", "silent")
+	b.awaitText("#devices tbody tr:nth-child(3) [data-field=published]", "2h")
 	b.do(chromedp.Focus(chromedp.CSS(row+" a")), chromedp.KeyEvent(kb.Enter))
 	for _, text := range []string{"press-4", "keep-alive timeout: it sent nothing", "MQTT 3.1.1", "persistent", "bremen/<b>press</b>/#", "QoS 1"} {
 		b.awaitText("#device", text)
@@ -33,6 +35,8 @@ func TestDeviceDetails(t *testing.T) {
 	eval[int](b, `location.hash = "device=press-2", 0`)
 	b.awaitText("#device", "connected since ")
 	b.awaitText("#device [data-field=queued]", "unknown")
+	b.awaitText("#device [data-field=published]", "s ago)")
+	b.await(`/\d/.test(document.querySelector("#device [data-field=value]").innerText)`)
 	b.do(chromedp.Click(chromedp.CSS("#device [data-field=topics] a")))
 	b.awaitText("#topic h2", "bremen/line1/press2/temp")
 	b.await(`document.querySelector(".messages li")?.checkVisibility() && !` + dialog + ".open")

@@ -186,8 +186,14 @@ func (p *plant) Devices(_ context.Context, q api.DeviceQuery) *api.DeviceList {
 			d.Persistent = true
 			d.Topics = []string{fmt.Sprintf("bremen/line%d/press%d/temp", n/2+1, n+1)}
 			d.Published = d.Seen
+			if name == "press-7" {
+				d.Published = now.Add(-2 * time.Hour)
+				d.Silent = true
+				d.Rate = 0
+			}
 			if !d.Connected {
 				d.Seen = now.Add(-3 * time.Hour)
+				d.Published = d.Seen
 				d.Absence = status.AbsenceExpected
 				d.LastGateway = "gateway-2"
 				d.LastDisconnect = status.Disconnect{Time: d.Seen, Reason: "clean disconnect"}
