@@ -93,13 +93,14 @@ func exerciseRecords(t *testing.T, c *contract) {
 	send(t, client, api.SkipMatching, skip)
 	send(t, client, api.SkipMatchingLocal, skip)
 
-	for _, q := range []api.TailQuery{{Filter: "#", Beginning: true}, {Filter: "#", Stream: "mqtt", Since: time.Unix(1, 0), Last: 1, Limit: 1}} {
+	for _, q := range []api.TailQuery{{Filter: "#", Beginning: true}, {Filter: "#", Stream: "mqtt", Since: time.Unix(1, 0), Until: time.Now(), Last: 1, Limit: 1}} {
 		await.NoError(t, client.Tail(ctx, q, func(*api.TailRecord) error { return nil }))
 	}
 	_, err = client.Devices(ctx, api.DeviceQuery{Filter: "pre", Client: "press", Values: true})
 	await.NoError(t, err)
 	device.Disconnect(0)
 	await.True(t, func() bool { return api.ForgetDevice.Send(ctx, client, api.DeviceRequest{Client: "press"}) == nil }, "the device to be forgotten")
+	get(t, client, "/api/v1/tail?follow=false&format=json")
 	get(t, client, "/api/v1/clock")
 	send(t, client, api.GetRoster, []byte("{}"))
 	send(t, client, api.Dismiss, api.DismissRequest{DryRun: true})

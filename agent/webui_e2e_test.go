@@ -63,7 +63,8 @@ func TestWebUIFollowsMQTTAccess(t *testing.T) {
 	revealing := []string{tree, history, tail, "GET /api/v1/tail?last=9&follow=false&stream=mqtt", devices, "GET /api/v1/devices?gateway=g1",
 		devices + "&client=oven&values=true", "GET /api/v1/devices?gateway=g1&client=oven&values=true",
 		"GET /api/v1/status", "GET /api/v1/status?gateway=g1", "GET /api/v1/report", "GET /health", "GET /api/v1/fleet",
-		tail + "&stream=cistern-receipts", tail + "&filter=cistern-receipts/%2B/1", tail + "&filter=public/named"}
+		tail + "&stream=cistern-receipts", tail + "&filter=cistern-receipts/%2B/1", tail + "&filter=public/named",
+		tail + "&format=csv", tail + "&format=csv&filter=public/named"}
 	for _, request := range revealing {
 		await.True(t, func() bool { _, body := a.browse(t, "watcher:w", request); return strings.Contains(body, "secret") }, "the secret in %s", request)
 		for _, login := range []string{"", "press:p", "most:m", "anna:wrong"} {

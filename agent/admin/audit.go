@@ -140,7 +140,7 @@ func (s *Server) auditDenials(clients audience, h http.Handler) http.Handler {
 // queryDetails returns the parameters that select the records of a tail or a device.
 func queryDetails(r *http.Request) map[string]string {
 	details := map[string]string{}
-	for _, name := range []string{"client", "stream", "filter", "from", "since"} {
+	for _, name := range []string{"client", "stream", "filter", "from", "since", "until"} {
 		if value := r.URL.Query().Get(name); value != "" {
 			details[name] = fmt.Sprintf("%.512s", value)
 		}

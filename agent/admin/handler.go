@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"cistern/agent/admin/tail"
 	"cistern/agent/admin/webui"
 	"cistern/agent/api"
 	"cistern/agent/health/digest"
@@ -181,7 +182,7 @@ func (s *Server) metrics(w http.ResponseWriter, _ *http.Request) {
 	_ = WriteMetrics(w, s.Gatherer.Status(), s.Sets...) // fails only if the client has disconnected
 }
 
-// tail streams committed records as they arrive, one JSON object per line.
+// tail streams committed records as they arrive, one JSON object or CSV row per line.
 func (s *Server) tail(w http.ResponseWriter, r *http.Request) {
 	q, err := parseTailQuery(r.URL.Query())
 	if err != nil {
@@ -205,9 +206,8 @@ func (s *Server) tail(w http.ResponseWriter, r *http.Request) {
 	if q.Stream == metadata.AuditStream {
 		s.Audit.Flush(ctx)
 	}
-	w.Header().Set("Content-Type", "application/x-ndjson")
+	writeRecord, writeError := startTail(w, r)
 	control := http.NewResponseController(w)
-	lines := json.NewEncoder(w)
 	_ = control.Flush() // so that the client gets the header before the first record
 	err = s.Gatherer.Tail(ctx, q, func(rec *api.TailRecord) error {
 		if hidesDevices(r) {
@@ -216,14 +216,35 @@ func (s *Server) tail(w http.ResponseWriter, r *http.Request) {
 		if err := extendWriteDeadline(ctx, w); err != nil {
 			return err
 		}
-		if err := lines.Encode(rec); err != nil {
+		if err := writeRecord(rec); err != nil {
 			return err
 		}
 		return control.Flush()
 	})
-	if err := orEvicted(ctx, err); err != nil && !errors.Is(err, context.Canceled) {
-		_ = lines.Encode(api.ErrorLine{Error: api.DescribeError(r, err)})
+	_ = extendWriteDeadline(ctx, w) // the last record may have been written long ago
+	switch err := orEvicted(ctx, err); {
+	case err == nil:
+	case !errors.Is(err, context.Canceled):
+		_ = writeError(err)
+	case q.HasEnd():
+		_ = writeError(api.ErrTailCutShort)
 	}
+}
+
+// startTail starts the response to a tail in the requested format. writeError writes the last line of one that has failed.
+func startTail(w http.ResponseWriter, r *http.Request) (writeRecord tail.Emit, writeError func(error) error) {
+	w.Header().Set("Cache-Control", "no-store")
+	if r.URL.Query().Get("format") == "csv" {
+		w.Header().Set("Content-Type", "text/csv; charset=utf-8")
+		w.Header().Set("X-Content-Type-Options", "nosniff")
+		rows, _ := tail.NewCSV(w) // if the client has disconnected, the next write fails too
+		return rows.Write, rows.WriteIncomplete
+	}
+	w.Header().Set("Content-Type", "application/x-ndjson")
+	lines := json.NewEncoder(w)
+	writeRecord = func(rec *api.TailRecord) error { return lines.Encode(rec) }
+	writeError = func(err error) error { return lines.Encode(api.ErrorLine{Error: api.DescribeError(r, err)}) }
+	return writeRecord, writeError
 }
 
 func writeJSON(w http.ResponseWriter, code int, v any) {
@@ -271,6 +292,15 @@ func parseTailQuery(v url.Values) (api.TailQuery, error) {
 	}
 	if q.Since, err = parseTime(v, "since"); err != nil {
 		return q, err
+	}
+	if q.Until, err = parseTime(v, "until"); err != nil {
+		return q, err
+	}
+	if isReversed := !q.Until.IsZero() && q.Until.Before(q.Since); isReversed {
+		return q, fault.Invalid.Errorf("bad query: until is before since")
+	}
+	if f := v.Get("format"); !slices.Contains([]string{"", "json", "csv"}, f) {
+		return q, fault.Invalid.Errorf("bad query: format is %q; must be json or csv", f)
 	}
 	if f := v.Get("follow"); f != "" {
 		if q.Follow, err = strconv.ParseBool(f); err != nil {

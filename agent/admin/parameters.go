@@ -16,7 +16,7 @@ import (
 var queryParameters = map[string][]string{
 	"GET /api/v1/status":          {"gateway"},
 	"GET /api/v1/devices":         {"filter", "client", "values", "site", "gateway"},
-	"GET /api/v1/tail":            {"filter", "stream", "from", "since", "last", "limit", "follow"},
+	"GET /api/v1/tail":            {"filter", "stream", "from", "since", "until", "last", "limit", "follow", "format"},
 	"GET /api/v1/config/layers":   {"gateway"},
 	"GET /api/v1/topics":          {"search", "depth", "expand", "collapse"},
 	"GET /api/v1/topics/messages": {"topic", "since", "until", "after", "before"},

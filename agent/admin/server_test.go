@@ -15,12 +15,14 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"cistern/agent/api"
 	"cistern/agent/health/warn"
 	"cistern/bridge/problem"
 	"cistern/bridge/status"
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/incident"
 )
 
@@ -189,6 +191,46 @@ func TestTail(t *testing.T) {
 	}
 }
 
+// An export does not look complete if the gateway stops in the middle of it.
+func TestTailCutShort(t *testing.T) {
+	g := example()
+	s, stop := start(t, g)
+	s.shutdownTimeout = await.Limit
+	client := api.NewClient(s.Socket)
+	body, err := client.Get(t.Context(), "/api/v1/tail?follow=false&format=csv")
+	await.NoError(t, err)
+	defer body.Close()
+	<-g.tails
+	ended := make(chan error)
+	go func() {
+		ended <- client.Tail(t.Context(), api.TailQuery{Follow: true, Until: time.Now()}, func(*api.TailRecord) error { return nil })
+	}()
+	<-g.tails
+	stop()
+	if err := <-ended; !errors.Is(err, fault.Unavailable) {
+		t.Errorf("got %v, want %v", err, api.ErrTailCutShort)
+	}
+	if rows, _ := io.ReadAll(body); !strings.Contains(string(rows), "\nINCOMPLETE,\"the gateway stopped") {
+		t.Errorf("the CSV lacks a last row with the error:\n%s", rows)
+	}
+}
+
+// Nor does it if the connection breaks, between two records or within one.
+func TestTailOverBrokenConnection(t *testing.T) {
+	for _, sent := range []string{"{}\n", "{}\n{\"str"} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			_, _ = io.WriteString(w, sent)
+			_ = http.NewResponseController(w).Flush()
+			panic(http.ErrAbortHandler)
+		}))
+		client := api.NewRemoteClient(server.Listener.Addr().String(), func(_ context.Context, address, _ string) (net.Conn, error) { return net.Dial("tcp", address) })
+		if err := client.Tail(t.Context(), api.TailQuery{}, func(*api.TailRecord) error { return nil }); !errors.Is(err, api.ErrTailCutShort) {
+			t.Errorf("after %q: got %v, want %v", sent, err, api.ErrTailCutShort)
+		}
+		server.Close()
+	}
+}
+
 func TestTailLimit(t *testing.T) {
 	g := example()
 	s, stop := start(t, g)
@@ -196,7 +238,7 @@ func TestTailLimit(t *testing.T) {
 	ended := make(chan error, maxTails)
 	for range maxTails {
 		go func() {
-			ended <- api.NewClient(s.Socket).Tail(t.Context(), api.TailQuery{}, func(*api.TailRecord) error { return nil })
+			ended <- api.NewClient(s.Socket).Tail(t.Context(), api.TailQuery{Follow: true}, func(*api.TailRecord) error { return nil })
 		}()
 		<-g.tails
 	}

@@ -3,6 +3,7 @@ package api
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -164,9 +165,12 @@ func escapeControls(text []byte) []byte {
 // maxLineBytes limits one line of a tail. Escaped JSON can be six times as long as the record.
 const maxLineBytes = 7 * metadata.MaxLargeBatchBytes
 
-// Tail calls show for each record that matches q. It returns nil when q.Limit is reached or the gateway
-// stops. Otherwise it returns the first error from show, the error with which the gateway ended the tail, or
-// one of the errors listed at [Client].
+// ErrTailCutShort means that a tail with an end (see [TailQuery.HasEnd]) has not reached it.
+var ErrTailCutShort = fault.Unavailable.Errorf("the gateway stopped or the connection broke before the last record; try again")
+
+// Tail calls show for each record that matches q. It returns nil at the end of the records or at q.Limit, and if the
+// gateway stops a tail that has no end. Otherwise it returns the first error from show, the error with which the gateway
+// ended the tail, ErrTailCutShort, or one of the errors listed at [Client].
 func (c *Client) Tail(ctx context.Context, q TailQuery, show func(*TailRecord) error) error {
 	body, err := c.Get(ctx, "/api/v1/tail?"+q.encode())
 	if err != nil {
@@ -181,6 +185,9 @@ func (c *Client) Tail(ctx context.Context, q TailQuery, show func(*TailRecord) e
 			ErrorLine
 		}
 		if err := json.Unmarshal(lines.Bytes(), &line); err != nil {
+			if lines.Err() != nil {
+				break // the connection broke within this line
+			}
 			return fmt.Errorf("tail from %s: %w", c.address, err)
 		}
 		if line.Error != nil {
@@ -191,10 +198,13 @@ func (c *Client) Tail(ctx context.Context, q TailQuery, show func(*TailRecord) e
 			return err
 		}
 	}
-	if ctx.Err() != nil || errors.Is(lines.Err(), io.ErrUnexpectedEOF) {
-		return ctx.Err()
+	if ctx.Err() != nil || !errors.Is(lines.Err(), io.ErrUnexpectedEOF) {
+		return cmp.Or(ctx.Err(), lines.Err())
 	}
-	return lines.Err()
+	if q.HasEnd() {
+		return ErrTailCutShort
+	}
+	return nil
 }
 
 // Get is [Client.Request] with GET and without a body.

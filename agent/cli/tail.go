@@ -2,8 +2,10 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"encoding/base64"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -24,13 +26,16 @@ MQTT topic filter. Without it all records are printed.
     $ cistern tail -n 3 --follow=false
     $ cistern tail 'alarm/#' --since 2h
     $ cistern tail --from beginning --follow=false --json > all.ndjson
+    $ cistern tail 'plant/#' --since 2d --until 1d --csv > plant.csv
     $ cistern tail --stream cistern.rejected --from beginning
 
 By default it starts with the next new record. -n starts with the last N that
 match, --since with those since a time, and --from beginning with the oldest.
-With --follow=false and none of these, it prints the last 10. TIME is an age
-such as 10m or 2d, or a date and time such as "2026-03-01 14:00". It is compared
-with the records' timestamps, which come from the gateways' clocks.
+With none of these, --until starts with the oldest, and --follow=false prints
+the last 10. With either, tail ends by itself, and fails if records may be
+missing. TIME is an age such as 10m or 2d, or a local time such as
+"2026-03-01 14:00". It is compared with the records' timestamps, which come from
+the gateways' clocks.
 
 The stream cistern.rejected holds the messages that this gateway rejected, each
 with the reason: the topic begins with $, the client has no permission to
@@ -40,20 +45,23 @@ reason.
 
 Records are printed in time order, except that those of one commit are grouped
 by partition. All printed records are on disk and acknowledged. In a site, tail
-prints the records of all gateways. While it follows, it picks up partitions
-that are created or become reachable later.
+prints the records of all gateways.
 
 With --json each line is a record with stream, partition, offset, time, topic,
 key, headers and value. A value that is not text is in value_base64. A null
 value has neither field.
+
+--csv is for spreadsheets. Times are in UTC, binary values begin with base64:,
+and a ' is put before text that could run as a formula. If tail fails, the last
+row begins with INCOMPLETE.
 `
 
 // defaultTailRecords is the default of -n with --follow=false, as in tail(1).
 const defaultTailRecords = 10
 
 func newTail() *cobra.Command {
-	var from, since string
-	var asJSON bool
+	var from, since, until string
+	var asJSON, asCSV bool
 	q := api.TailQuery{Filter: "#"}
 	c := gatewayCommand(&cobra.Command{
 		Use:   "tail [FILTER]",
@@ -64,26 +72,44 @@ func newTail() *cobra.Command {
 		if len(args) > 0 {
 			q.Filter = args[0]
 		}
-		if err := checkTail(&q, from, since); err != nil {
+		if err := checkTail(&q, from, since, until); err != nil {
 			return err
 		}
-		hasStart := q.Beginning || since != "" || c.Flags().Changed("last")
-		if !hasStart && !q.Follow {
+		if asJSON && asCSV {
+			return usageError("remove one of them", "--csv can't be used with --json")
+		}
+		switch hasStart := q.Beginning || since != "" || c.Flags().Changed("last"); {
+		case hasStart:
+		case until != "":
+			q.Beginning = !c.Flags().Changed("from")
+		case !q.Follow:
 			q.Last = defaultTailRecords
 		}
-		return runTail(c, client, q, asJSON)
+		if asCSV {
+			return exportCSV(c, client, q)
+		}
+		out := c.OutOrStdout()
+		p := newColors(out)
+		return runTail(c.Context(), client, q, func(r *api.TailRecord) error {
+			if asJSON {
+				return json.NewEncoder(out).Encode(r)
+			}
+			return showRecord(out, p, r)
+		})
 	})
 	c.Flags().StringVar(&from, "from", "end", "begin at this `POSITION`: beginning or end")
 	c.Flags().StringVar(&since, "since", "", "begin with the records since this `TIME`")
+	c.Flags().StringVar(&until, "until", "", "end with the records up to this `TIME`")
 	c.Flags().Int64VarP(&q.Last, "last", "n", 0, "begin with the last `N` records")
 	c.Flags().StringVar(&q.Stream, "stream", "", "print only this `STREAM`")
 	c.Flags().Int64Var(&q.Limit, "limit", 0, "stop after `N` records (0: never)")
 	c.Flags().BoolVar(&q.Follow, "follow", true, "wait for more records at the end")
+	c.Flags().BoolVar(&asCSV, "csv", false, "print CSV, for spreadsheets")
 	globalBool(c, "json", &asJSON)
 	return c
 }
 
-func checkTail(q *api.TailQuery, from, since string) error {
+func checkTail(q *api.TailQuery, from, since, until string) error {
 	q.Beginning = from == "beginning"
 	if since != "" {
 		var ok bool
@@ -91,7 +117,16 @@ func checkTail(q *api.TailQuery, from, since string) error {
 			return usageError(timeHint, "--since is %q, which is not a time", since)
 		}
 	}
+	if until != "" {
+		var ok bool
+		if q.Until, ok = parseTime(until, time.Now()); !ok {
+			return usageError(timeHint, "--until is %q, which is not a time", until)
+		}
+		q.Follow = q.Follow && q.Until.After(time.Now()) // even if the gateway's clock is behind
+	}
 	switch {
+	case until != "" && q.Until.Before(q.Since):
+		return usageError("ages count back from now, as in --since 2h --until 1h", "--until is %s, which is before --since", formatTime(q.Until))
 	case !q.Beginning && from != "end":
 		return usageError("", "--from is %q; it must be beginning or end", from)
 	case q.Follow && q.Since.After(time.Now()):
@@ -110,17 +145,24 @@ func checkTail(q *api.TailQuery, from, since string) error {
 	return nil
 }
 
-func runTail(c *cobra.Command, client *api.Client, q api.TailQuery, asJSON bool) error {
-	out := c.OutOrStdout()
-	p := newColors(c.OutOrStdout())
-	err := client.Tail(c.Context(), q, func(r *api.TailRecord) error {
-		if asJSON {
-			return json.NewEncoder(out).Encode(r)
-		}
-		return showRecord(out, p, r)
-	})
-	if c.Context().Err() != nil {
-		return nil // Ctrl-C is the normal way to stop, not an error
+func runTail(ctx context.Context, client *api.Client, q api.TailQuery, show tail.Emit) error {
+	err := client.Tail(ctx, q, show)
+	switch {
+	case ctx.Err() == nil:
+		return err
+	case q.HasEnd():
+		return errors.New("interrupted before the last record")
+	}
+	return nil // Ctrl-C is the normal way to stop following
+}
+
+func exportCSV(c *cobra.Command, client *api.Client, q api.TailQuery) error {
+	rows, err := tail.NewCSV(unwrap(c.OutOrStdout())) // it encodes control characters itself, but keeps line breaks
+	if err != nil {
+		return err
+	}
+	if err = runTail(c.Context(), client, q, rows.Write); err != nil {
+		_ = rows.WriteIncomplete(err) // err may be that the output can't be written
 	}
 	return err
 }

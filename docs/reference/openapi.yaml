@@ -6092,6 +6092,12 @@ paths:
           schema:
             format: date-time
             type: string
+        - description: Omits the records with a later timestamp, and follows only until then.
+          in: query
+          name: until
+          schema:
+            format: date-time
+            type: string
         - description: Starts with this many of the newest stored records.
           in: query
           name: last
@@ -6112,6 +6118,15 @@ paths:
           schema:
             default: true
             type: boolean
+        - description: '`csv` returns `text/csv`, like `cistern tail --csv`.'
+          in: query
+          name: format
+          schema:
+            default: json
+            enum:
+              - json
+              - csv
+            type: string
       responses:
         "200":
           content:

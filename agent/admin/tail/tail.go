@@ -1,6 +1,6 @@
 // Package tail reads committed records for people: oldest first for `cistern tail` ([Source.Tail]), and newest
 // first for the web UI ([Backward]). It reads from the logs, so ingest never waits for it, and it limits the
-// CPU time that the web UI's readers take together ([Throttle]).
+// CPU time that the web UI's readers take together ([Throttle]). Both export records as [CSV].
 package tail
 
 import (
@@ -48,10 +48,12 @@ type tail struct {
 	filter  string
 	viewer  api.Viewer // nil if all topics may be read
 	since   time.Time  // see api.TailQuery.Since
+	until   time.Time  // see api.TailQuery.Until
 	meter   *Meter     // nil to read at full speed
 	emit    Emit
 	logs    []*Range
 	changed chan struct{} // signaled when a followed log has new records
+	missing error         // the first records that could not be read
 }
 
 // Range is the records of a partition that have yet to be read: those from Next to End-1.
@@ -65,6 +67,7 @@ type Range struct {
 	passEnd   int64  // the offset at which the current tail.pass stops
 	batches   []byte // buffered batches, starting at Next
 	time      int64  // timestamp of the first record in batches, in Unix ms
+	hasBegun  bool   // a batch has been read
 	large     bool   // the next batch is too large to buffer; only its time is kept
 }
 
@@ -102,7 +105,7 @@ var errLimitReached = errors.New("enough")
 const pollInterval = time.Second
 
 // Tail emits the records that q selects. In a site it covers all partitions, including those without a local
-// replica.
+// replica. A tail with an end emits all that it can read, and then fails if records may be missing.
 func (s *Source) Tail(ctx context.Context, q api.TailQuery, emit Emit) error {
 	read := s.tailStreams
 	remaining := q.Limit
@@ -129,15 +132,16 @@ func (s *Source) Tail(ctx context.Context, q api.TailQuery, emit Emit) error {
 // all of them first.
 func (s *Source) tailDLQ(ctx context.Context, q api.TailQuery, emit Emit) error {
 	q.Beginning = q.Beginning || q.Last > 0 || !q.Since.IsZero()
+	q.Follow = !q.HasEnd() // it does not wait for q.Until
 	skip := -q.Last
 	if q.Last > 0 {
 		stored := q
 		stored.Follow = false
-		if err := s.DLQ(ctx, stored, omitBefore(q.Since, func(*api.TailRecord) error { skip++; return nil })); err != nil {
+		if err := s.DLQ(ctx, stored, omitOutside(q.Since, q.Until, func(*api.TailRecord) error { skip++; return nil })); err != nil {
 			return err
 		}
 	}
-	return s.DLQ(ctx, q, omitBefore(q.Since, func(r *api.TailRecord) error {
+	return s.DLQ(ctx, q, omitOutside(q.Since, q.Until, func(r *api.TailRecord) error {
 		if skip > 0 {
 			skip--
 			return nil
@@ -146,14 +150,17 @@ func (s *Source) tailDLQ(ctx context.Context, q api.TailQuery, emit Emit) error 
 	}))
 }
 
-func omitBefore(since time.Time, emit Emit) Emit {
+func omitOutside(since, until time.Time, emit Emit) Emit {
 	return func(r *api.TailRecord) error {
-		if r.Time.Before(since) {
+		if r.Time.Before(since) || isAfter(r.Time, until) {
 			return nil
 		}
 		return emit(r)
 	}
 }
+
+// isAfter reports whether t is after until, which is zero for no limit.
+func isAfter(t, until time.Time) bool { return !until.IsZero() && t.After(until) }
 
 // Limits of RecentTopics.
 const (
@@ -192,7 +199,7 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 	if !metadata.IsReserved(q.Stream) { // a tail of the devices' records is a subscriber too
 		defer s.Interest.Await(ctx, []string{q.Filter})()
 	}
-	t := &tail{filter: q.Filter, viewer: q.Viewer, since: q.Since, emit: emit}
+	t := &tail{filter: q.Filter, viewer: q.Viewer, since: q.Since, until: q.Until, emit: emit}
 	if q.Viewer != nil {
 		t.meter = s.Throttle.NewMeter()
 	}
@@ -208,8 +215,7 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 		return err
 	}
 	if !q.Follow {
-		err := t.pass(ctx)
-		return cmp.Or(unavailable, err) // the output may lack records, even if it has reached its limit
+		return t.finish(ctx, unavailable)
 	}
 	ctx, cancel := context.WithCancel(ctx) // ends the watches
 	defer cancel()
@@ -217,7 +223,8 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 	for _, l := range t.logs {
 		t.follow(ctx, l)
 	}
-	for poll := time.Tick(pollInterval); ; {
+	// A record is committed a moment after its timestamp.
+	for poll := time.Tick(pollInterval); !isAfter(time.Now().Add(-pollInterval), q.Until); {
 		if err := t.pass(ctx); err != nil {
 			return err
 		}
@@ -230,6 +237,21 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 		}
 		t.meter.Restart()
 	}
+	_, unavailable = s.Stored(ctx, q.Stream) // refreshes the high watermarks
+	s.addLogs(ctx, t, &q, began)
+	for _, l := range t.logs {
+		l.End = l.Log.HighWatermark()
+	}
+	return t.finish(ctx, unavailable)
+}
+
+// finish makes the last pass. It reports missing records even if the tail has reached its limit.
+func (t *tail) finish(ctx context.Context, unavailable error) error {
+	err := t.pass(ctx)
+	if err != nil && !errors.Is(err, errLimitReached) {
+		return cmp.Or(unavailable, err)
+	}
+	return cmp.Or(unavailable, t.missing)
 }
 
 // notifier is implemented by the store's logs and by the site's.
@@ -480,23 +502,37 @@ func (t *tail) readBytes() int {
 }
 
 // read buffers the next batches of a partition, unless some are buffered already. It skips records that were
-// deleted by retention or lost on disk.
+// deleted by retention or lost on disk, and notes them in t.missing.
 func (t *tail) read(l *Range) error {
 	for len(l.batches) == 0 && !l.large && l.Next < l.passEnd {
 		batches, gap, err := logreader.Read(l.paced(), l.Next, nil, t.readBytes())
 		willRetry := l.End < 0 && l.isSiteLog() // in the next pass
 		switch {
 		case gap != nil:
+			if l.hasBegun || !errors.Is(gap.Cause, logreader.ErrDeleted) { // otherwise the log merely starts later
+				t.noteMissing(l, gap.Cause)
+			}
 			l.Next = gap.To
 		case err == nil:
+			l.hasBegun = true
 			return l.setBatches(batches)
-		case willRetry, errors.Is(err, logreader.ErrNoRecords):
+		case willRetry:
+			l.passEnd = l.Next
+		case errors.Is(err, logreader.ErrNoRecords):
+			t.noteMissing(l, err)
 			l.passEnd = l.Next
 		default:
 			return err
 		}
 	}
 	return nil
+}
+
+// noteMissing notes that the records at l.Next can't be read.
+func (t *tail) noteMissing(l *Range, cause error) {
+	if t.missing == nil {
+		t.missing = fmt.Errorf("records of %s are missing at offset %d: %w", l.Partition, l.Next, cause)
+	}
 }
 
 func (r *Range) setBatches(b []byte) error {
@@ -514,6 +550,7 @@ func (r *Range) setBatches(b []byte) error {
 func (t *tail) emitBatch(l *Range, h *batch.Header, b []byte) error {
 	for r, err := range batch.Records(b, batch.MaxDecodedBytes) {
 		if err != nil {
+			t.noteMissing(l, err)
 			break // the rest of the batch is a gap, as it is for every other reader
 		}
 		isOmitted := r.Offset < l.storedEnd && t.isTooOld(&r)
@@ -530,8 +567,11 @@ func (t *tail) emitBatch(l *Range, h *batch.Header, b []byte) error {
 	return nil
 }
 
-// matches reports whether a record's topic matches the filter, and the viewer may read it.
+// matches reports whether a record is not too new, its topic matches the filter, and the viewer may read it.
 func (t *tail) matches(r *batch.Record) bool {
+	if isAfter(time.UnixMilli(r.Timestamp), t.until) {
+		return false // the search goes on, since a wrong clock can put older records behind this one
+	}
 	if t.filter == "#" && t.viewer == nil {
 		return true // also for rejected messages with an invalid topic, and Kafka records with none
 	}
