@@ -3,6 +3,7 @@
 
 import {field, fill, list, options, setText, showText} from './dom.js'
 import {get, Rejected} from './server.js'
+import {showDownload} from './download.js'
 import * as human from './human.js'
 import {format, numbers, preview} from './payload.js'
 import {Series} from './series.js'
@@ -33,6 +34,7 @@ export function showTopic(name) {
   query = undefined
   if (topic === null) return
   setText(field(section, 'name'), topic)
+  showText(field(section, 'downloadError'))
   options(fieldChoice, [])
   form.reset()
   if (section.getBoundingClientRect().top < 0) section.scrollIntoView()
@@ -95,9 +97,12 @@ async function pause(q, milliseconds) {
   return q === query
 }
 
+function iso(time) {
+  return new Date(time).toISOString()
+}
+
 // read reads the pages of all messages that a query has not seen yet.
 async function read(q) {
-  const iso = time => new Date(time).toISOString()
   const parameters = {topic: q.topic, after: q.end, until: q.until && iso(q.until)}
   if (q.seconds < Infinity) parameters.since = q.until ? iso(q.until - q.seconds * 1000) : `${q.seconds}s`
   do {
@@ -132,6 +137,8 @@ function draw() {
   if (names.length) plotValues(section.querySelector('figure'), fieldChoice.value, q.series.points(fieldChoice.value), q.until ? undefined : q.now, zoom)
 
   form.live.hidden = !q.until
+  field(section, 'download').hidden = !q.count
+  if (q.count) showDownload(q.topic, q.seconds < Infinity ? iso((q.until ?? q.now) - q.seconds * 1000) : undefined, q.until && iso(q.until))
   showText(field(section, 'error'), q.problem)
   showText(field(section, 'note'), note(q, names))
   showPayload(field(section, 'latest'), q.messages[0])
