@@ -84,7 +84,7 @@ func showPipeline(b *strings.Builder, p colors, w *fleet.Pipeline) {
 		upstream = w.Upstream.Text + " ✓"
 	}
 	fmt.Fprintf(b, "\n%s %s %s %s %s\n", p.bySeverity(w.Devices.Severity, w.Devices.Text), link(w.In), p.bySeverity(w.Gateways.Severity, w.Gateways.Text), link(w.Out), p.bySeverity(w.Upstream.Severity, upstream))
-	writeLine(b, "messages: %s in, %s, %s out", w.In.Text, w.Gateways.Note, w.Out.Text)
+	writeLine(b, "messages: %s %s, %s, %s out", w.In.Text, cmp.Or(w.In.Note, "in"), w.Gateways.Note, w.Out.Text)
 	if w.Buffer != "" {
 		writeLine(b, "%s", human.Printable(w.Buffer))
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -120,7 +121,7 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 	if wide {
 		showSummary(b, p, v, everything)
 		b.WriteString(gateways.String())
-		showInternals(b, p, d)
+		showInternals(b, p, d, v)
 		return
 	}
 	var t pairs
@@ -165,7 +166,7 @@ func connectionLines(t *pairs, d *api.Document) {
 }
 
 // showInternals prints the partitions and the resources of a gateway.
-func showInternals(b *strings.Builder, p colors, d *api.Document) {
+func showInternals(b *strings.Builder, p colors, d *api.Document, v *fleet.View) {
 	g := d.Gateway
 	b.WriteByte('\n')
 	writeLine(b, "%s of site %s, cistern %s, up %s", p.bold(g.Name), g.Site, g.Version, human.Seconds(g.UptimeSeconds))
@@ -193,7 +194,11 @@ func showInternals(b *strings.Builder, p colors, d *api.Document) {
 	if usesLocalTime && g.TimeZone != "" {
 		t.add("time zone", human.Printable(g.TimeZone))
 	}
-	t.add("buffer", bufferLine(&d.Storage))
+	storage := d.Storage
+	if i := slices.IndexFunc(v.Gateways, func(o fleet.Gateway) bool { return o.Name == g.Name }); i >= 0 {
+		storage.Forecast = v.Gateways[i].Buffer.Forecast // the view knows if the site rejects messages
+	}
+	t.add("buffer", bufferLine(&storage))
 	t.add("disk", storageLine(&d.Storage))
 	if s := &d.Storage; s.PackedFiles > 0 {
 		t.add("packed", fmt.Sprintf("%s in %s; %s repacked since start", human.Bytes(s.PackedBytes), human.Plural(s.PackedFiles, "file"), human.Plural(s.RepackedSegments, "segment")))

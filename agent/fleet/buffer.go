@@ -14,8 +14,15 @@ type Buffer struct {
 
 // setBuffers sets the Buffer of each gateway of a site, and returns the most urgent one.
 func setBuffers(site []Gateway) Buffer {
+	someRejected, allRejected := rejections(site)
 	for i := range site {
 		f := site[i].forecast()
+		// A forecast assumes that new messages are stored.
+		isFalsePromise := someRejected && f.State == api.ForecastSteady
+		hasStoppedFilling := allRejected && f.State == api.ForecastFilling
+		if isFalsePromise || hasStoppedFilling {
+			f = api.Forecast{State: api.ForecastUnknown}
+		}
 		site[i].Buffer = Buffer{f, f.Short()}
 	}
 	return firstToFill(site).Buffer

@@ -7,6 +7,23 @@ import (
 	"cistern/agent/api"
 )
 
+// A site that rejects all messages neither buffers them nor fills its disks.
+func TestNoForecastWhileRejecting(t *testing.T) {
+	for state, want := range map[api.ForecastState]string{api.ForecastSteady: "", api.ForecastFilling: "", api.ForecastFull: "disk full (g1)"} {
+		s := newTestSite("plant")
+		s[0].Report.Forecast = api.Forecast{State: state}
+		s[0].Report.Warnings = []api.ActiveWarning{{Warning: api.MessagesUnacked.Warning()}}
+		s[1].State, s[2].State = Dead, Dead
+		v := NewView(start, "plant", s)
+		if v.Pipeline.Buffer != want || v.Gateways[0].Buffer.HasTime() != (want != "") {
+			t.Errorf("%s: got %q, and %q for the gateway; want %q", state, v.Pipeline.Buffer, v.Gateways[0].Buffer.Text, want)
+		}
+		if v.Pipeline.In.Note != "rejected" {
+			t.Errorf("%s: the incoming rate is %+v, want it marked as rejected", state, v.Pipeline.In)
+		}
+	}
+}
+
 func TestBuffer(t *testing.T) {
 	const day int64 = 24 * 3600
 	set := func(g *Gateway, state api.ForecastState, seconds int64) {

@@ -28,7 +28,7 @@ type Pipeline struct {
 // Stage is a node or a link in a Pipeline.
 type Stage struct {
 	Text     string       `json:"text"`               // such as "7 devices", or the rate of a link
-	Note     string       `json:"note,omitempty"`     // only for nodes
+	Note     string       `json:"note,omitempty"`     // for nodes, and "rejected" for a link that passes nothing on
 	Severity api.Severity `json:"severity,omitempty"` // of its worst problem; Info if it is not in use; "" if it works
 }
 
@@ -46,6 +46,9 @@ func (s scope) pipeline(problems []Problem) Pipeline {
 	}
 	if s.safety.someRejected {
 		w.In.Severity = api.Failing
+	}
+	if s.safety.allRejected { // the rate counts what devices send, not what is stored
+		w.In.Note = "rejected"
 	}
 	if sums.Backlog.OldestSeconds >= minBacklogAge && sums.EmptySeconds > 0 {
 		w.Gateways.Note += ", done in " + human.Seconds(sums.EmptySeconds)

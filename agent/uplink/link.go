@@ -119,7 +119,9 @@ func (u *Upstream) addLink(uplink *status.Uplink) {
 	u.silence.markIfSilent(uplink, link, time.Now())
 	uplink.RoundTripSeconds = link.RoundTrip.Seconds()
 	uplink.SaturatedBytesPerSecond = u.load.saturatedRate()
-	uplink.BytesPerMonth = u.load.bytesPerMonth()
+	if uplink.State == status.UplinkUp { // otherwise the average is of traffic that has stopped
+		uplink.BytesPerMonth = u.load.bytesPerMonth()
+	}
 }
 
 // pollLink does the periodic work of the uplink.

@@ -50,7 +50,7 @@ type Uplink struct {
 	// if the link is not saturated. It is set by the agent.
 	SaturatedBytesPerSecond float64 `json:"saturated_bytes_per_second,omitempty"`
 	// BytesPerMonth is the size of all IP packets in both directions in 30 days, at the rate of the last ten minutes.
-	// It is 0 shortly after a start. It is set by the agent.
+	// It is 0 shortly after a start, and unless the uplink is up. It is set by the agent.
 	BytesPerMonth int64 `json:"bytes_per_month,omitempty"`
 
 	Throughput
