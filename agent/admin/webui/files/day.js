@@ -31,13 +31,14 @@ export function showDay(view) {
   if (!update) update = repeat(historyInterval, getHistory)
   else if (isOther) {
     history = undefined
-    draw()
     update()
   }
+  draw()
 
   const streams = view.site ? view.sites.flatMap(s => s.streams).filter(s => s.backlog.oldest_seconds >= minBacklogAge) : []
   list(section.querySelector('tbody'), streams, s => s.name, 'stream-row', (row, {name, backlog}) => fill(row, {
-    name, records: human.backlog(backlog) + (view.total.last_known ? ' (last known)' : ''), bytes: human.bytes(backlog.bytes), oldest: human.seconds(backlog.oldest_seconds),
+    name, records: human.backlog(backlog) + (view.total.last_known ? ' (last known)' : ''), bytes: (backlog.at_most ? '≤ ' : '') + human.bytes(backlog.bytes),
+    oldest: human.seconds(backlog.oldest_seconds),
   }))
 }
 
@@ -53,5 +54,5 @@ async function getHistory() {
 }
 
 function draw() {
-  plot(section.querySelector('figure'), history, range)
+  plot(section.querySelector('figure'), history, range, latest.total.backlog)
 }

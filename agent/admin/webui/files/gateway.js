@@ -16,11 +16,11 @@ let update  // runs at once after a choice
 export function showGateway(view) {
   options(select, view.gateways.map(g => g.name))
   select.hidden = view.gateways.length < 2
-  if (home) return
+  if (home === view.gateway) return // a virtual IP moves to another gateway
   home = view.gateway
   section.hidden = false
   choose()
-  update = repeat(2000, showStatus)
+  update ??= repeat(2000, showStatus)
 }
 
 // chosen returns the name of the gateway whose details are shown. It is in the page's address.
@@ -56,7 +56,7 @@ async function showStatus() {
     section.dataset.state = 'shown'
   } catch (error) {
     if (name !== chosen()) return
-    if (section.dataset.state === 'loading') section.dataset.state = 'unknown'
+    section.dataset.state = 'unknown'
     problem = `The details of ${name} can't be shown: ${error.message}`
   }
   showText(field(section, 'error'), problem)

@@ -97,9 +97,14 @@ function showPipeline(view) {
   for (const item of page('pipeline').children) {
     const stage = view.pipeline[item.dataset.stage]
     item.dataset.severity = stage.severity ?? ''
-    setText(item.firstElementChild, stage.text)
-    if (stage.note) setText(item.lastElementChild, stage.note)
+    setText(item.querySelector('b'), withUnit(stage.text))
+    setText(item.querySelector('small'), withUnit(stage.note ?? ''))
   }
+}
+
+// withUnit adds the unit to a stage's figure. The commands name it only once, at the start of the line.
+function withUnit(text) {
+  return text.replace(/\/s$| in backlog/, ' msg$&')
 }
 
 const updateNow = repeat(1000, update, hiddenInterval)

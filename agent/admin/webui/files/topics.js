@@ -110,10 +110,10 @@ function showRow(item, node) {
   field(item, 'retained').hidden = !last?.retained
 }
 
-// rate returns messages per second in the unit that suits them: 4.0/s, 2.0/min.
+// rate returns messages per second in the unit that suits them: 4.0 msg/s, 2.0 msg/min.
 function rate(perSecond) {
   const [factor, unit] = [[1, 's'], [60, 'min'], [3600, 'h']].find(([factor]) => perSecond * factor >= 0.45) ?? [86_400, 'day']
-  return `${human.rate(perSecond * factor)}/${unit}`
+  return `${human.rate(perSecond * factor)} msg/${unit}`
 }
 
 function markChosen() {
