@@ -90,16 +90,16 @@ function lagText(followers) {
 function showPartition(row, p, d) {
   const isHere = !d.site || p.role
   const isDrainedHere = p.drained_offset >= 0 && (!d.site || p.drainer === d.gateway.name)
-  const leader = d.site?.members?.find(m => m.name === p.leader)
-  const isLeaderOffline = leader && !leader.self && !['alive', 'suspect'].includes(leader.state)
-  const isBroken = p.error || d.site && !p.leader || isLeaderOffline
+  const isOffline = name => d.site?.members?.some(m => m.name === name && !m.self && !['alive', 'suspect'].includes(m.state))
+  const isBroken = p.error || d.site && !p.leader || isOffline(p.leader)
+  const inSync = (p.isr ?? []).filter(name => !isOffline(name)) // without a quorum, nobody can remove them from the ISR
   field(row, 'state').dataset.severity = isBroken ? 'error' : p.drain_paused || p.under_replicated ? 'warning' : ''
   fill(row, {
     name: p.name,
     state: p.state,
     reason: p.error,
     leader: p.leader || '-',
-    isr: p.replicas ? `${p.isr?.length ?? 0} of ${p.replicas.length}` : '-',
+    isr: p.replicas ? `${inSync.length} of ${p.replicas.length}` : '-',
     lag: lagText(p.followers),
     records: isHere ? human.backlog(p.backlog) : '-',
     oldest: isHere ? human.seconds(p.backlog.oldest_seconds) : '-',
