@@ -3170,7 +3170,7 @@ components:
       description: Stage is a node or a link in a Pipeline.
       properties:
         note:
-          description: only for nodes
+          description: for nodes, and "rejected" for a link that passes nothing on
           type: string
         severity:
           allOf:
@@ -4268,7 +4268,7 @@ components:
           format: int64
           type: integer
         bytes_per_month:
-          description: '`bytes_per_month` is the size of all IP packets in both directions in 30 days, at the rate of the last ten minutes. It is 0 shortly after a start. It is set by the agent.'
+          description: '`bytes_per_month` is the size of all IP packets in both directions in 30 days, at the rate of the last ten minutes. It is 0 shortly after a start, and unless the uplink is up. It is set by the agent.'
           format: int64
           type: integer
         bytes_per_second:
