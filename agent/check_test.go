@@ -102,7 +102,7 @@ func TestSmallDisk(t *testing.T) {
 	c.Gateway.Data = t.TempDir()
 	_, checkErr := checkStart(t, c.Gateway.Data, quiet)
 	for _, err := range []error{checkErr, Run(t.Context(), c, nil, "test", testLog(t), Process{})} {
-		if want := "has 16M free; a gateway needs at least 32M"; err == nil || !strings.Contains(err.Error(), want) {
+		if want := "has 16MiB free; a gateway needs at least 32MiB"; err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}

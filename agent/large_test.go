@@ -82,7 +82,7 @@ func TestLargeMessagesOnSite(t *testing.T) {
 			o.expect(picture)
 		}
 	}
-	const hint = "g1 has segments of 2.0M: its [storage] needs max_bytes of 48MiB"
+	const hint = "g1 has segments of 2.0MiB: its [storage] needs max_bytes of 48MiB"
 	if err := g.site.Replicated.Gossip.UpdateMeta(func(m *gossip.Meta) { m.SegmentBytes = 2 << 20 }); err != nil {
 		t.Fatal(err)
 	}

@@ -30,8 +30,8 @@ func TestBoardLines(t *testing.T) {
 		"no report yet":       {nil, ""},
 		"data disk not known": {boardWith("", disk), ""},
 		"every value": {all, "board    Raspberry Pi CM4, 51 °C, under-voltage, power failed 3h0m ago, clean stop after 31 ms\n" +
-			"drive    mmcblk0 eMMC BJTD4R, 32G, 1.0G written since boot, up to 20 % of its life used\n"},
-		"writes of the last day": {boardWith("mmcblk0", counted), "drive    mmcblk0 eMMC BJTD4R, 32G, 9.0G written since this gateway first used it, 5.0G in the last 1d1h of uptime (4.0G by the journal), up to 20 % of its life used\n"},
+			"drive    mmcblk0 eMMC BJTD4R, 32GiB, 1.0GiB written since boot, up to 20 % of its life used\n"},
+		"writes of the last day": {boardWith("mmcblk0", counted), "drive    mmcblk0 eMMC BJTD4R, 32GiB, 9.0GiB written since this gateway first used it, 5.0GiB in the last 1d1h of uptime (4.0GiB by the journal), up to 20 % of its life used\n"},
 		"no clean stop":          {&api.Board{PowerFail: &api.PowerFail{At: time.Now().Add(-90 * time.Second)}}, "board    power failed 1m ago, no clean stop in time\n"},
 		"write-protected disk":   {boardWith("sda", protected), "drive    sda, 0B, write-protected, 0B written since boot\n"},
 	} {
@@ -56,7 +56,7 @@ func TestHardwareOutput(t *testing.T) {
 	var b strings.Builder
 	showHardware(&b, colors{}, &h)
 	want := `board    Raspberry Pi CM4
-disk     mmcblk0 SD, 1.0G, 0B written since boot
+disk     mmcblk0 SD, 1.0GiB, 0B written since boot
 led      ACT, driven by mmc0
 led      PWR, driven by -
 gpio     gpiochip0: pinctrl-bcm2711, 58 lines

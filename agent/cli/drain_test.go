@@ -34,15 +34,15 @@ func TestDrainOutput(t *testing.T) {
 	var screen, piped, lines bytes.Buffer
 	await.NoError(t, v.show(&screen, d, true))
 	for _, want := range []string{
-		`^\x1b\[H`, `backlog  9,900 records, 967K; 100 records/s, 9\.8K/s; done in 1m\x1b\[K\r\n`,
-		`mqtt/0 .* 100 +9\.8K +1m +draining`, `mqtt/1 .* at c`, `\x1b\[J$`,
+		`^\x1b\[H`, `backlog  9,900 records, 967KiB; 100 records/s, 9\.8KiB/s; done in 1m\x1b\[K\r\n`,
+		`mqtt/0 .* 100 +9\.8KiB +1m +draining`, `mqtt/1 .* at c`, `\x1b\[J$`,
 	} {
 		if !regexp.MustCompile(want).MatchString(screen.String()) {
 			t.Errorf("no %q in\n%q", want, screen.String())
 		}
 	}
 	await.NoError(t, v.show(&piped, d, false))
-	if s := piped.String(); strings.ContainsRune(s, '\x1b') || strings.Count(s, "\n") != 1 || !strings.Contains(s, "backlog 9,900 records, 967K; 100 records/s, 9.8K/s; done in 1m") {
+	if s := piped.String(); strings.ContainsRune(s, '\x1b') || strings.Count(s, "\n") != 1 || !strings.Contains(s, "backlog 9,900 records, 967KiB; 100 records/s, 9.8KiB/s; done in 1m") {
 		t.Errorf("without a terminal: got %q, want one line with the backlog", s)
 	}
 	v.json = true
@@ -73,19 +73,19 @@ func TestTimeLeft(t *testing.T) {
 	d := draining()
 	p := &d.Streams[0].Partitions[0]
 	p.State = status.DrainPaused
-	if got, want := drainBacklogLine(d), "9,900 records, 967K; 100 records/s, 9.8K/s"; got != want {
+	if got, want := drainBacklogLine(d), "9,900 records, 967KiB; 100 records/s, 9.8KiB/s"; got != want {
 		t.Errorf("paused drain, with the mean rate of the last seconds: got %q, want %q", got, want)
 	}
 	p.State, p.Behind = status.DrainActive, &status.BacklogGrowth{}
-	if got, want := drainBacklogLine(d), "9,900 records, 967K; 100 records/s, 9.8K/s"; got != want {
+	if got, want := drainBacklogLine(d), "9,900 records, 967KiB; 100 records/s, 9.8KiB/s"; got != want {
 		t.Errorf("growing backlog: got %q, want %q", got, want)
 	}
 	p.Behind, d.Uplink.Throughput = nil, status.Throughput{}
-	if got, want := drainBacklogLine(d), "9,900 records, 967K; 0 records/s"; got != want {
+	if got, want := drainBacklogLine(d), "9,900 records, 967KiB; 0 records/s"; got != want {
 		t.Errorf("stalled drain: got %q, want %q", got, want)
 	}
 	d.Streams[0].Partitions[0].Backlog.AtMost = true
-	if got, want := drainBacklogLine(d), "up to 9,900 records, 967K; 0 records/s"; got != want {
+	if got, want := drainBacklogLine(d), "up to 9,900 records, 967KiB; 0 records/s"; got != want {
 		t.Errorf("upper bound: got %q, want %q", got, want)
 	}
 	d.Streams[0].Partitions[0].Backlog.Records = 0
@@ -105,8 +105,8 @@ func TestPacingLine(t *testing.T) {
 	now := time.Date(2026, 5, 4, 12, 0, 0, 0, time.Local)
 	for want, p := range map[string]status.Pacing{
 		"none":                                 {Open: true},
-		"at most 1.0K/s":                       {Open: true, BytesPerSecond: 1024},
-		"1.0K of 2.0K today":                   {Open: true, DailyBytes: 2048, BytesToday: 1024},
+		"at most 1.0KiB/s":                     {Open: true, BytesPerSecond: 1024},
+		"1.0KiB of 2.0KiB today":               {Open: true, DailyBytes: 2048, BytesToday: 1024},
 		"closed: x, opens in 2h0m (Mon 14:00)": {Reason: "x", Until: now.Add(2 * time.Hour)},
 		"the clock was never set: the schedule is off, and a day is any 24 hours": {Open: true, ClockUnset: true},
 	} {

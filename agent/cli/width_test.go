@@ -32,7 +32,7 @@ func busySite() *api.Document {
 	d := &api.Document{
 		Gateway: api.Gateway{Name: names[0], Site: "plant-7", Version: "1.12.3+45.g0123456 (0123456789ab)", Data: "/var/lib/cistern", UptimeSeconds: days},
 		Storage: api.Storage{StoreStats: api.StoreStats{UsedBytes: 23 << 30, MaxBytes: 25 << 30, BytesWritten: 1 << 40, Commits: offset}, FreeBytes: 3 << 30, DailyWriteBudget: 8 << 30,
-			WriteBudgetReason: "a quarter of the disk mmcblk0 (30G)", WriteBudgetThrottled: true},
+			WriteBudgetReason: "a quarter of the disk mmcblk0 (30GiB)", WriteBudgetThrottled: true},
 		Uplink: status.Uplink{State: status.UplinkUp, Since: ago, Brokers: []string{"kafka-1.example.com:9092", "kafka-2.example.com:9092"}, Throughput: speed,
 			Kind: "kafka", Mode: "sequence", ModeReason: "the brokers support idempotent producers",
 			Pacing: &status.Pacing{Reason: "outside the hours of the schedule", Until: time.Now().Add(time.Hour), Schedule: []string{"02:00-05:00"}, BytesPerSecond: 64 << 10, Ramping: true, DailyBytes: 10 << 20}},

@@ -250,7 +250,7 @@ func TestErrors(t *testing.T) {
 		"size range":          {"mqtt.max_packet_bytes = '4MiB'", `f:1:6: mqtt.max_packet_bytes: is "4MiB"; allowed values are 128B to 3MB`},
 		"negative size":       {"storage.max_bytes = -1", `allowed values are 0 to 1024TiB`},
 		"no size":             {"storage.max_bytes = 'lots'", `"lots" is not a size; sizes look like`},
-		"too few segments":    {"storage.max_bytes = '5MiB'", `is 5.0M; the journal needs at least 8.0M`},
+		"too few segments":    {"storage.max_bytes = '5MiB'", `is 5.0MiB; the journal needs at least 8.0MiB`},
 		"no duration":         {"[[stream]]\nname = 'a'\nretention = '7 days'", `f:3:1: stream[0].retention: "7 days" is not a duration`},
 		"acks":                {"[[stream]]\nname = 'a'\nacks = 2", `f:3:1: stream[0].acks: is 2; allowed values are "all", 1, 0`},
 		"window":              {"[[stream]]\nname = 'a'\ncommit_window = '2m'", `is "2m"; allowed values are "auto", 0s to 1m`},

@@ -17,7 +17,7 @@ func TestWriteBudgetDependsOnTheDisk(t *testing.T) {
 		wantMB     int64
 		reason     string
 	}{
-		{auto, card, 8000, "a quarter of the disk mmcblk0 (30G)"},
+		{auto, card, 8000, "a quarter of the disk mmcblk0 (30GiB)"},
 		{auto, hardware.Disk{Device: "mmcblk1", Kind: hardware.EMMC, Bytes: 8e9}, 2000, "mmcblk1"},
 		{auto, hardware.Disk{Device: "sda", Kind: hardware.Other, Stick: true, Bytes: 64e9}, 16000, "sda"},
 		{auto, ssd, 0, "nvme0n1 is not an SD card, eMMC or USB stick"},

@@ -120,7 +120,7 @@ func TestInvalidReports(t *testing.T) {
 		"long branch":       {"a/g", withLedger(`"branches":[{"name":"` + long + `"}]`), "a name that is too long"},
 		"long reason":       {"a/g", withLedger(`"omissions":[{"reason":"` + long + `"}]`), "a name that is too long"},
 		"long ledger":       {"a/g", withLedger(`"omissions":[{}` + strings.Repeat(",{}", maxLedgerEntries) + `]`), "too many entries"},
-		"giant":             {"a/g", strings.Repeat(" ", api.MaxReportBytes+1), "exceeds the limit of 64K"},
+		"giant":             {"a/g", strings.Repeat(" ", api.MaxReportBytes+1), "exceeds the limit of 64KiB"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f.Add(test.key, []byte(test.value), start)

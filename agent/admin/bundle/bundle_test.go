@@ -36,7 +36,7 @@ func TestWrite(t *testing.T) {
 		want := []Result{
 			{"fails", "missing: no disk"},
 			{"hangs", "text (5B), incomplete: not finished after 1m0s"},
-			{"large", "text (4.0M), incomplete: the rest is left out: the limit is 4.0M"},
+			{"large", "text (4.0MiB), incomplete: the rest is left out: the limit is 4.0MiB"},
 			{"works", "text (3B)"},
 		}
 		if fmt.Sprint(results) != fmt.Sprint(want) {

@@ -42,8 +42,8 @@ func TestBoardWarnings(t *testing.T) {
 
 		"at the budget":  {b: written(24*hours, 8<<30)},
 		"a quarter over": {b: written(24*hours, 10<<30)},
-		"half over":      {written(36*hours, 18<<30), api.HardwareStressed, "12G a day"},
-		"some hours":     {written(6*hours, 3<<30), api.HardwareStressed, "12G a day"},
+		"half over":      {written(36*hours, 18<<30), api.HardwareStressed, "12GiB a day"},
+		"some hours":     {written(6*hours, 3<<30), api.HardwareStressed, "12GiB a day"},
 		"too few hours":  {b: written(5*hours, 3<<30)},
 		"another disk":   {b: elsewhere},
 	} {

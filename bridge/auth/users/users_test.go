@@ -113,7 +113,7 @@ func TestBadLines(t *testing.T) {
 		good + "adam:$argon2id$v=16$m=8,t=1,p=1" + salt + sum:       "is not a known hash",
 		good + "adam:$argon2id$v=19$m=8,t=0,p=1" + salt + sum:       "is not a known hash",
 		good + "adam:$argon2id$v=19$m=8,t=99,p=1" + salt + sum:      "too expensive",
-		good + "adam:$argon2id$v=19$m=4194304,t=1,p=1" + salt + sum: "takes 4.0G of memory for each check, and at most 64M are allowed",
+		good + "adam:$argon2id$v=19$m=4194304,t=1,p=1" + salt + sum: "takes 4.0GiB of memory for each check, and at most 64MiB are allowed",
 		good + strings.Repeat("x", 100_000):                         "users:2: expected name:hash",
 		good + "\xe4dam:" + hashed("y"):                             "users:2: the user name",
 		old + good:                                                  `users:2: "eve" has several lines; the last one is used`,

@@ -114,7 +114,7 @@ func TestTopics(t *testing.T) {
 	b.awaitText("#topic pre", hostile)
 	eval[int](b, `document.querySelectorAll(".messages details").forEach(d => d.open = true), 0`)
 	b.awaitText(".messages", "ff 00")
-	b.awaitText(".messages", "489K in total")
+	b.awaitText(".messages", "489KiB in total")
 	for _, width := range []int64{1280, 360} {
 		b.show("light", width, 740)
 		b.await(fmt.Sprintf("document.documentElement.scrollWidth <= %d", width))

@@ -1,4 +1,4 @@
-// Package human formats values for people to read: sizes like `df -h`, exact counts, and ages in two units.
+// Package human formats values for people to read: sizes in binary units, exact counts, and ages in two units.
 // [Groups] merges things that share a message.
 package human
 
@@ -51,7 +51,7 @@ func Rate(perSecond float64) string {
 	return Count(int64(math.Round(perSecond)))
 }
 
-// Bytes formats a size in powers of 1024, rounded up like `df -h`: 155B, 4.0K, 1.5M, 70G.
+// Bytes formats a size in powers of 1024, rounded up like `df -h`, with the config's units: 155B, 4.0KiB, 1.5MiB, 70GiB.
 func Bytes(n int64) string {
 	const units = "BKMGTPE"
 	size := float64(n)
@@ -64,12 +64,12 @@ func Bytes(n int64) string {
 		return strconv.FormatInt(n, 10) + "B"
 	}
 	if tenths := math.Ceil(size * 10); tenths < 100 {
-		return fmt.Sprintf("%.1f%c", tenths/10, units[unit])
+		return fmt.Sprintf("%.1f%ciB", tenths/10, units[unit])
 	}
 	if size = math.Ceil(size); size == 1024 {
-		return "1.0" + units[unit+1:unit+2]
+		return fmt.Sprintf("1.0%ciB", units[unit+1])
 	}
-	return fmt.Sprintf("%.0f%c", size, units[unit])
+	return fmt.Sprintf("%.0f%ciB", size, units[unit])
 }
 
 // Age formats d with its two largest units: 45s, 3m, 2h5m, 3d4h.

@@ -17,9 +17,9 @@ export function plural(n, noun) {
   return `${count(n)} ${noun}${noun.endsWith('ch') ? 'es' : 's'}`
 }
 
-// bytes returns a size in powers of 1024, rounded up like `df -h`: 155B, 4.0K, 1.5M, 70G.
+// bytes returns a size in powers of 1024, rounded up like `df -h`: 155B, 4.0KiB, 1.5MiB, 70GiB.
 export function bytes(n) {
-  const units = 'BKMGTPE'
+  const units = ['B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB', 'EiB']
   let unit = 0
   for (; n >= 1024; unit++) n /= 1024
   if (unit === 0) return `${Math.trunc(n)}B`
