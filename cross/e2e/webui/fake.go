@@ -20,6 +20,7 @@ type plant struct {
 	gateways int
 	paused   atomic.Bool
 	started  time.Time
+	endTail  func() error // if set, it ends each tail after the first record
 }
 
 const perSite = 3 // gateways per site
@@ -225,6 +226,9 @@ func (p *plant) Tail(ctx context.Context, q api.TailQuery, emit func(*api.TailRe
 			if err := emit(&api.TailRecord{Stream: "mqtt", Offset: int64(n), Time: time.Now(), Topic: topic, Key: topic, Value: &value}); err != nil {
 				return err
 			}
+		}
+		if p.endTail != nil {
+			return p.endTail()
 		}
 		select {
 		case <-ctx.Done():

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -92,7 +93,7 @@ func TestOfflineSitesAndPlot(t *testing.T) {
 
 	b.do(chromedp.Click(chromedp.CSS("#sites [data-key=dark] a")))
 	b.awaitText("#offline", offline)
-	b.await(`/^14 devices\s+last known\s+was 6.0\/s\s+0 of 2 gateways\s+10 in backlog \(last known\)/.test(document.querySelector("#pipeline").innerText)`)
+	b.await(`/^14 devices\s+last known\s+was 6.0 msg\/s\s+0 of 2 gateways\s+10 msg in backlog \(last known\)/.test(document.querySelector("#pipeline").innerText)`)
 	b.await(`!document.querySelector("#pipeline [data-severity='']")`) // nothing is green
 	awaitRow("gateways", "g1", offline+"|7 last known|3.0 last known|5 last known")
 	b.awaitText("#day figcaption", "in unknown")
@@ -101,4 +102,27 @@ func TestOfflineSitesAndPlot(t *testing.T) {
 		t.Errorf("too little contrast in %q", texts)
 	}
 	b.check()
+}
+
+// takenOver is a plant whose page is served by another gateway after a failover, as it is at a virtual IP.
+type takenOver struct {
+	*plant
+	hasMoved *atomic.Bool
+}
+
+func (p takenOver) View(ctx context.Context, site string) fleet.View {
+	v := p.plant.View(ctx, site)
+	if p.hasMoved.Load() {
+		v.Gateway = "gateway-2"
+	}
+	return v
+}
+
+func TestDetailsFollowTheServingGateway(t *testing.T) {
+	p := takenOver{newPlant(3), new(atomic.Bool)}
+	b := open(t, startWith(t, p.plant, p))
+	b.do(chromedp.Click(chromedp.CSS("#gateway summary")))
+	b.awaitText("#gateway-title", "gateway-1")
+	p.hasMoved.Store(true)
+	b.awaitText("#gateway-title", "gateway-2")
 }

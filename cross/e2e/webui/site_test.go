@@ -103,8 +103,15 @@ func TestSite(t *testing.T) {
 	s.sendsPictures.Store(true)
 	s.awaitText("#gateways tbody", "error")
 	s.await(`document.querySelector("h1").innerText.match(/^The disk is full.*\.\s+New messages are rejected\.$/)`)
+	s.await(`/ msg\/s\s+rejected/.test(document.querySelector("#pipeline").innerText) && !/could buffer/i.test(document.body.innerText)`)
+	s.awaitText("#gateway [data-field=disk]", "of 16MiB")
+	s.await(`/^down for \w+$/.test(document.querySelector("#gateway [data-field=uplink]").innerText)`) // and no bytes a month
 	s.shoot("disk-full")
 	s.check()
+
+	s.Gateways[1].Kill()
+	s.Gateways[2].Kill()
+	s.await(`[...document.querySelectorAll("#partitions [data-field=isr]")].every(e => /^[01] of 3$/.test(e.innerText))`)
 
 	s.Gateway.Kill()
 	t.Logf("the loss of the page's own gateway is shown after %s", s.awaitText("#unreachable", "gateway-1 does not respond since ").Round(time.Millisecond))
