@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/session"
 	"cistern/bridge/netutil/admission"
 	"cistern/gossip/base/quota"
 )
@@ -50,15 +51,28 @@ func (s *Server) admitClient(c *conn) error {
 	}
 	c.principal = quota.PrincipalFor(user, addressOf(c.net.RemoteAddr()))
 	c.authenticated.Store(true)
-	replacesOther := slices.ContainsFunc(c.connectedKeys(), c.mayUseSession)
 	switch {
-	case c.slot.Authenticate(c.principal.User, replacesOther):
+	case c.slot.Authenticate(c.principal.User, c.replacesOther()):
 		return nil
 	case c.ended.Load():
 		return errEnded
 	}
 	s.count.connectsRejected(rejectedLimit).Inc()
 	return &packet.Error{Reason: packet.QuotaExceeded, Detail: c.connectionLimitReason()}
+}
+
+// replacesOther reports whether c is about to take over a connection that frees enough room for it. Otherwise clients
+// could exceed the memory by connecting without TLS, and then again with it.
+func (c *conn) replacesOther() bool {
+	return slices.ContainsFunc(c.connectedKeys(), func(u session.KeyUse) bool {
+		if !c.mayUseSession(u) {
+			return false
+		}
+		c.s.mu.Lock()
+		defer c.s.mu.Unlock()
+		other := c.s.clients[u.Key]
+		return other == nil || other.listener.extraWeight >= c.listener.extraWeight
+	})
 }
 
 // evictOverLimit evicts a connection of the principal that has the most connections. It may be called from any
@@ -84,8 +98,12 @@ func (s *Server) connectionLimit(l *Listener) string {
 	if l.MaxConnections > 0 {
 		return fmt.Sprintf("max_connections = %d of the listener %s", l.MaxConnections, l.Address)
 	}
-	if n := s.maxConnections(); n < s.limits.Connections {
-		return fmt.Sprintf("the default max_connections = %d for this host's memory", n)
+	plain, withTLS := s.maxConnections(plainConnectionBytes), s.maxConnections(tlsConnectionBytes)
+	if withTLS < plain && slices.ContainsFunc(s.config.Listeners, Listener.hasTLS) {
+		return fmt.Sprintf("the default max_connections = %d for this host's memory, or %d with TLS", plain, withTLS)
+	}
+	if plain < s.limits.Connections {
+		return fmt.Sprintf("the default max_connections = %d for this host's memory", plain)
 	}
 	return fmt.Sprintf("max_connections = %d in [mqtt]", s.limits.Connections)
 }
@@ -96,16 +114,13 @@ const defaultConnections = 12_000
 // crypto/tls never shrinks its input buffer, which grows to about 40 KiB during a backlog.
 const plainConnectionBytes, tlsConnectionBytes = 11_000, 100_000
 
-// maxConnections returns Limits.Connections. If that is the default, it is lowered to fit Config.ConnectionMemory.
-func (s *Server) maxConnections() int {
+// maxConnections returns Limits.Connections. If that is the default, it is lowered so that connections of bytesEach
+// fit Config.ConnectionMemory.
+func (s *Server) maxConnections(bytesEach int) int {
 	if s.limits.Connections != defaultConnections {
 		return s.limits.Connections
 	}
-	each := plainConnectionBytes
-	if slices.ContainsFunc(s.config.Listeners, func(l Listener) bool { return l.CertFile != "" }) {
-		each = tlsConnectionBytes
-	}
-	return min(defaultConnections, s.config.ConnectionMemory/each)
+	return max(1, min(defaultConnections, s.config.ConnectionMemory/bytesEach))
 }
 
 // connectionTable returns the table that counts the connections of a listener.

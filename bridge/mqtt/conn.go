@@ -151,7 +151,7 @@ func newConn(s *Server, nc net.Conn, l *listener) *conn {
 	c.in = packet.NewReader((*connReader)(c), maxConnectBytes, (*budget)(c)) // a low limit until the client is known
 	c.activity.begin(time.Since(s.startTime))
 	c.clientLimits.set(&packet.Properties{}) // the defaults, until the CONNECT has been read
-	c.slot = s.connectionTable(l).Add(addressOf(nc.RemoteAddr()), c.evictOverLimit)
+	c.slot = s.connectionTable(l).AddWeighted(addressOf(nc.RemoteAddr()), 1+l.extraWeight, c.evictOverLimit)
 	return c
 }
 

@@ -25,6 +25,8 @@ var listenConfig = net.ListenConfig{KeepAliveConfig: net.KeepAliveConfig{Enable:
 // Loopback reports whether the listener is reachable only from this host.
 func (l Listener) Loopback() bool { return admission.IsLoopback(l.Address) }
 
+func (l Listener) hasTLS() bool { return l.CertFile != "" }
+
 // Network returns the network to pass to net.Listen. With plain "tcp", 0.0.0.0 would also accept IPv6
 // clients, bypassing an IPv4 firewall, and [::] would also accept IPv4 clients. Only an address without a
 // host listens on both.
@@ -75,6 +77,7 @@ type listener struct {
 	config       Listener
 	anonymous    bool             // clients need no user name
 	connections  *admission.Table // nil without MaxConnections
+	extraWeight  float64          // with TLS, a connection counts as this many more toward the shared limit
 	certs        *certs.Reloader  // nil without TLS
 	tls          *tls.Config
 
@@ -89,12 +92,16 @@ func (s *Server) listen(l Listener) (*listener, error) {
 		return nil, err
 	}
 	bound := &listener{Listener: ln, config: l, anonymous: s.allowsAnonymous(l, ln.Addr()), ignoresPasswords: s.ignoresPasswords(l)}
-	if l.MaxConnections > 0 {
-		bound.connections = admission.NewTable(s.maxConnections(), l.MaxConnections, "connections", s.connectionLimit(&l), s.problems.ReportShortage)
-	}
-	if l.CertFile != "" {
+	bytesEach := plainConnectionBytes
+	if l.hasTLS() {
+		bytesEach = tlsConnectionBytes
 		bound.certs = l.Server.Open()
 		bound.tls = bound.certs.Config()
+	}
+	if l.MaxConnections > 0 {
+		bound.connections = admission.NewTable(s.maxConnections(bytesEach), l.MaxConnections, "connections", s.connectionLimit(&l), s.problems.ReportShortage)
+	} else { // TLS is charged for each connection, so that an unused listener takes nothing from the others
+		bound.extraWeight = float64(s.maxConnections(plainConnectionBytes))/float64(s.maxConnections(bytesEach)) - 1
 	}
 	return bound, nil
 }

@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"crypto/tls"
 	"fmt"
 	"strings"
 	"testing"
@@ -10,6 +11,7 @@ import (
 	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/problem"
 	"cistern/gossip/base/await"
 )
 
@@ -180,6 +182,36 @@ func TestListenerConnectionLimit(t *testing.T) {
 			g.on(listener).connect(packet.V5, fmt.Sprint(listener, "-", i), withCredentials("adam", ""))
 		}
 		g.on(listener).dial(packet.V5).expectConnack(packet.QuotaExceeded, "one more", withCredentials("adam", ""))
+	}
+}
+
+// TestDefaultLimitChargesTLSByConnection has memory for 27 plain connections, or for 3 with TLS.
+func TestDefaultLimitChargesTLSByConnection(t *testing.T) {
+	a := certstest.New(t, "authority")
+	secure := Listener{Anonymous: true}
+	secure.CertFile, secure.KeyFile = a.Issue("gateway")
+	const reason = "it has the most connections (the default max_connections = 27 for this host's memory, or 3 with TLS)"
+	for _, c := range []struct{ withTLS, plain int }{{0, 27}, {1, 18}, {3, 0}} {
+		t.Run(fmt.Sprint(c.withTLS, " with TLS"), func(t *testing.T) {
+			g := start(t, withListeners(Listener{Anonymous: true}, secure), func(c *setup) { c.ConnectionMemory = 3 * tlsConnectionBytes })
+			dialTLS := func() *client { return g.on(1).dial(packet.V5).secure(&tls.Config{RootCAs: a.Pool}) }
+			for i := range c.withTLS {
+				dialTLS().expectConnack(packet.Success, fmt.Sprint("tls-", i))
+			}
+			for i := range c.plain {
+				g.on(0).connect(packet.V5, fmt.Sprint("plain-", i))
+			}
+			g.on(0).dial(packet.V5).expectConnack(packet.QuotaExceeded, "one more")
+			g.expectProblem(problem.Problem{Kind: problem.QuotaExceeded, Count: 1, Address: "127.0.0.1", Reason: reason})
+			dialTLS().expectConnack(packet.QuotaExceeded, "one more")
+			if c.plain > 0 { // a takeover must not turn a small connection into a large one
+				dialTLS().expectConnack(packet.QuotaExceeded, "plain-0")
+				g.on(0).connect(packet.V5, "plain-0")
+			}
+			if c.withTLS > 0 {
+				dialTLS().expectConnack(packet.Success, "tls-0")
+			}
+		})
 	}
 }
 

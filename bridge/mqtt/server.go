@@ -92,7 +92,8 @@ func New(config Config) *Server {
 		conns:     map[*conn]struct{}{},
 		clients:   map[string]*conn{},
 	}
-	s.connections = admission.NewTable(s.maxConnections(), s.maxConnections(), "connections", s.connectionLimit(&Listener{}), s.problems.ReportShortage)
+	limit := s.maxConnections(plainConnectionBytes) // see listener.extraWeight
+	s.connections = admission.NewTable(limit, limit, "connections", s.connectionLimit(&Listener{}), s.problems.ReportShortage)
 	s.packets = quota.Limit{Resource: fmt.Sprintf("memory for unfinished messages (%d MiB)", limits.MemoryBytes>>20), Waits: true, Report: s.problems.ReportShortage}
 	longLived := &s.memory.longLived
 	longLived.held = map[*conn]int64{}

@@ -22,16 +22,20 @@ type Table struct {
 type pool struct {
 	quota.Limit
 	conns map[*Conn]struct{}
+	used  int64 // the sum of their sizes
 }
+
+// unitSize is the size of an ordinary connection. It is large enough that rounding a weight changes no limit.
+const unitSize = 1 << 24
 
 // NewTable returns a Table that allows maxPending unauthenticated connections and maxClients authenticated
 // ones. name describes the connections, and setting names the second limit, such as "max_connections = 100 in
 // [mqtt]". report may be nil.
 func NewTable(maxPending, maxClients int, name, setting string, report func(quota.Shortage)) *Table {
 	return &Table{
-		pending: pool{quota.Limit{Resource: fmt.Sprintf("%s that do not authenticate (at most %d)", name, maxPending),
-			Max: int64(maxPending), Spare: int64(maxPending), Report: report}, map[*Conn]struct{}{}},
-		clients: pool{quota.Limit{Resource: fmt.Sprintf("%s (%s)", name, setting), Max: int64(maxClients), Report: report}, map[*Conn]struct{}{}},
+		pending: pool{conns: map[*Conn]struct{}{}, Limit: quota.Limit{Resource: fmt.Sprintf("%s that do not authenticate (at most %d)", name, maxPending),
+			Max: int64(maxPending) * unitSize, Spare: int64(maxPending) * unitSize, Report: report}},
+		clients: pool{conns: map[*Conn]struct{}{}, Limit: quota.Limit{Resource: fmt.Sprintf("%s (%s)", name, setting), Max: int64(maxClients) * unitSize, Report: report}},
 	}
 }
 
@@ -41,19 +45,23 @@ type Conn struct {
 	pool  *pool // nil once the connection is closed
 	from  netip.Addr
 	user  string
+	size  int64
 	rank  int64
 	evict func()
 }
 
 // Add adds an unauthenticated connection. The callback closes the connection and must not block. If there are
 // too many unauthenticated connections, the oldest ones from the address with the most are evicted.
-func (t *Table) Add(from netip.Addr, evict func()) *Conn {
+func (t *Table) Add(from netip.Addr, evict func()) *Conn { return t.AddWeighted(from, 1, evict) }
+
+// AddWeighted is like Add, for a connection that counts as weight ordinary ones toward both limits.
+func (t *Table) AddWeighted(from netip.Addr, weight float64, evict func()) *Conn {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.seq++
-	c := &Conn{table: t, from: from, rank: -t.seq, evict: evict}
+	c := &Conn{table: t, from: from, size: int64(weight * unitSize), rank: -t.seq, evict: evict}
 	c.moveTo(&t.pending)
-	if int64(len(t.pending.conns)) > t.pending.Max {
+	if t.pending.used > t.pending.Max {
 		t.pending.Trim(t.pending.claims())
 	}
 	return c
@@ -65,7 +73,7 @@ func (t *Table) EvictPending() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	lower := t.pending.Limit
-	lower.Max = int64(max(0, len(t.pending.conns)-1))
+	lower.Max = max(0, t.pending.used-1)
 	lower.Trim(t.pending.claims())
 }
 
@@ -79,7 +87,7 @@ func (c *Conn) BeginAuth() {
 
 // Authenticate marks c as authenticated and counts it against its user, or against its address if user is "". It
 // returns false if c is already closed, or must be closed because its principal has the most connections.
-// isReplacement is true if another connection is about to be closed in favor of c.
+// isReplacement is true if another connection of at least the same weight is about to be closed in favor of c.
 func (c *Conn) Authenticate(user string, isReplacement bool) bool {
 	t := c.table
 	t.mu.Lock()
@@ -90,7 +98,7 @@ func (c *Conn) Authenticate(user string, isReplacement bool) bool {
 	t.seq++
 	c.user = user
 	c.rank = t.seq
-	full := !isReplacement && int64(len(t.clients.conns)) >= t.clients.Max
+	full := !isReplacement && t.clients.used+c.size > t.clients.Max
 	if full && !t.clients.Admit(c.claim(), t.clients.claims()) {
 		c.user = ""
 		return false
@@ -116,17 +124,19 @@ func (t *Table) Clients() int {
 func (c *Conn) moveTo(p *pool) {
 	if c.pool != nil {
 		delete(c.pool.conns, c)
+		c.pool.used -= c.size
 	}
 	c.pool = p
 	if p != nil {
 		p.conns[c] = struct{}{}
+		p.used += c.size
 	}
 }
 
 // claim returns the quota claim for c. Among a user's connections, those from the address with the most are
 // evicted first.
 func (c *Conn) claim() quota.Claim {
-	claim := quota.Claim{Principal: quota.PrincipalFor(c.user, c.from), Size: 1, Rank: c.rank, Evict: func() {
+	claim := quota.Claim{Principal: quota.PrincipalFor(c.user, c.from), Size: c.size, Rank: c.rank, Evict: func() {
 		c.moveTo(nil)
 		c.evict()
 	}}
