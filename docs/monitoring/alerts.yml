@@ -6,7 +6,7 @@
 groups:
   - name: cistern
     rules:
-      # If its reports are missing too, CisternGatewayUnresponsive fires instead.
+      # If its reports are missing too, CisternSiteOffline or CisternGatewayUnresponsive fires instead.
       - alert: CisternGatewayUnreachable
         expr: >-
           up{job="cistern"} == 0 unless on (job, instance)
@@ -17,13 +17,27 @@ groups:
           summary: "{{ $labels.instance }}: the gateway does not respond"
           description: "Check its power and its network. Its records stay on its disk. On a site, the other gateways take over, and devices can use them."
 
-      # From /metrics of `cistern fleet --serve`.
+      # The next three are from /metrics of `cistern fleet --serve`, where a failed uplink silences a whole site.
+      - alert: CisternSiteOffline
+        expr: >-
+          count by (site) (cistern_warning{code="GATEWAY_UNRESPONSIVE"} == 1 unless on (report_key) cistern_info{report_key!=""})
+          unless on (site) cistern_report_alive == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.site }}: the site does not report"
+          description: "Check its uplink and its power. If only the uplink has failed, the site stores messages, and delivers them when it is back."
+
+      # In an outage the gateways become overdue one by one. So another one must have reported much more recently.
       - alert: CisternGatewayUnresponsive
-        expr: cistern_warning{code="GATEWAY_UNRESPONSIVE"} == 1 unless on (report_key) cistern_info{report_key!=""}
+        expr: >-
+          cistern_warning{code="GATEWAY_UNRESPONSIVE"} == 1 and on (site) cistern_report_alive == 1
+          unless on (report_key) cistern_report_age_seconds < on (site) group_left () 2 * min by (site) (cistern_report_age_seconds)
+          unless on (report_key) cistern_info{report_key!=""}
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: the gateway does not report"
+          summary: "{{ $labels.instance }}: the gateway does not report, although its site does"
           description: "Check its power, its network and its uplink. Records that it has acknowledged are on its disk, and are delivered when it is back."
 
       - alert: CisternReportsUnreadable

@@ -109,11 +109,17 @@ func fires(t *testing.T, rule rulefmt.Rule, series string, at time.Duration) boo
 }
 
 // firing returns the labels of each alert that the rule fires at the given time.
-func firing(t *testing.T, rule rulefmt.Rule, db storage.Queryable, at time.Duration) (all []labels.Labels) {
+func firing(t *testing.T, rule rulefmt.Rule, db storage.Queryable, at time.Duration) []labels.Labels {
+	t.Helper()
+	return firingBetween(t, rule, db, at, at)
+}
+
+// firingBetween returns the labels of each alert that the rule fires in any minute of a period.
+func firingBetween(t *testing.T, rule rulefmt.Rule, db storage.Queryable, from, to time.Duration) (all []labels.Labels) {
 	t.Helper()
 	engine := promql.NewEngine(promql.EngineOpts{MaxSamples: 1e6, Timeout: time.Minute, Parser: language})
-	end := time.Unix(0, 0).Add(at)
-	q, err := engine.NewRangeQuery(context.Background(), db, nil, rule.Expr, end.Add(-time.Duration(rule.For)), end, time.Minute)
+	start, end := time.Unix(0, 0).Add(from), time.Unix(0, 0).Add(to)
+	q, err := engine.NewRangeQuery(context.Background(), db, nil, rule.Expr, start.Add(-time.Duration(rule.For)), end, time.Minute)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -122,10 +128,13 @@ func firing(t *testing.T, rule rulefmt.Rule, db storage.Queryable, at time.Durat
 	if err != nil {
 		t.Fatal(err)
 	}
-	steps := int(time.Duration(rule.For)/time.Minute) + 1
+	steps := int(time.Duration(rule.For) / time.Minute)
 	for _, s := range result {
-		if len(s.Floats) == steps {
-			all = append(all, s.Metric)
+		for i := steps; i < len(s.Floats); i++ {
+			if hasNoGap := s.Floats[i].T-s.Floats[i-steps].T == time.Duration(rule.For).Milliseconds(); hasNoGap {
+				all = append(all, s.Metric)
+				break
+			}
 		}
 	}
 	return all

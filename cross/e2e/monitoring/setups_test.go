@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/value"
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/storage"
 
@@ -139,15 +141,19 @@ func (s setup) scrapeAll(t *testing.T, faults bool) storage.Queryable {
 			db.add(t, now, text.String(), map[string]string{"job": "cistern-fleet", "instance": "localhost:8080"})
 		}
 	}
-	var all []promql.Series
-	for _, series := range db {
-		all = append(all, *series)
-	}
-	return queryable(all)
+	return db.queryable()
 }
 
 // scrapes holds series by their labels.
 type scrapes map[string]*promql.Series
+
+func (s scrapes) queryable() storage.Queryable {
+	var all []promql.Series
+	for _, series := range s {
+		all = append(all, *series)
+	}
+	return queryable(all)
+}
 
 // add stores a scrape with the labels of its target, and relabels it as the documented configuration does.
 func (s scrapes) add(t *testing.T, at time.Time, text string, target map[string]string) {
@@ -270,8 +276,8 @@ func TestAlertsFireOnce(t *testing.T) {
 	// Each gateway that Prometheus scrapes reports what it observes. CisternDiskFullSoon is for pump/g1, and with
 	// reports also for far/g1.
 	const direct = "CisternFailing:1 "
-	const both = "CisternDiskFullSoon:2 " + direct + "CisternGatewayUnreachable:1 CisternGatewayUnresponsive:1 CisternSite:4"
-	const reported = "CisternDiskFullSoon:2 CisternFailing:1 CisternGatewayUnresponsive:1 CisternSite:2"
+	const both = "CisternDiskFullSoon:2 " + direct + "CisternGatewayUnreachable:1 CisternSite:4 CisternSiteOffline:1"
+	const reported = "CisternDiskFullSoon:2 CisternFailing:1 CisternSite:2 CisternSiteOffline:1"
 	for name, want := range map[string]string{
 		"gateways": "CisternDiskFullSoon:1 " + direct + "CisternGatewayUnreachable:2 CisternSite:4",
 		"fleet":    reported, "both": both, "both, other site label": both, "both, some gateways": reported,
@@ -288,5 +294,72 @@ func TestAlertsFireOnce(t *testing.T) {
 				t.Errorf("got  %s\nwant %s", strings.Join(got, " "), want)
 			}
 		})
+	}
+}
+
+// TestSilentGateways checks every alert that fires at any time while only the fleet view is scraped. The gateways of
+// a site report in turn, so they become overdue at different times.
+func TestSilentGateways(t *testing.T) {
+	const start, end = 20, 100 // minutes
+	for name, c := range map[string]struct {
+		interval int64 // minutes between reports
+		silent   []string
+		until    int64 // the minute in which they report again
+		g3IsDead bool  // and the others say so
+		want     string
+	}{
+		"uplink outage":                   {interval: 2, silent: gateways[:3], until: end, want: "CisternSiteOffline warning plant"},
+		"uplink outage, rare reports":     {interval: 15, silent: gateways[:3], until: 90, want: "CisternSiteOffline warning plant"},
+		"short uplink outage":             {interval: 2, silent: gateways[:3], until: start + 10},
+		"standalone gateway":              {interval: 2, silent: []string{"pump/g1"}, until: end, want: "CisternSiteOffline warning pump"},
+		"one gateway of a reporting site": {interval: 2, silent: []string{"plant/g3"}, until: end, want: "CisternGatewayUnresponsive critical plant/g3"},
+		"one gateway, rare reports":       {interval: 15, silent: []string{"plant/g3"}, until: end, want: "CisternGatewayUnresponsive critical plant/g3"},
+		"a dead gateway":                  {interval: 2, silent: []string{"plant/g3"}, until: end, g3IsDead: true, want: "CisternSite warning plant/g3"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var reports fleet.Fleet
+			db := scrapes{}
+			for minute := range int64(end) {
+				now := time.Unix(60*minute, 0)
+				for i, gateway := range gateways {
+					isDue := minute%c.interval == int64(i)*c.interval/3%c.interval
+					isRetry := minute == c.until+int64(i) // a report that could not be sent follows when the gateway reconnects
+					isSilent := slices.Contains(c.silent, gateway) && minute >= start && minute < c.until+int64(i)
+					if isSilent || (!isDue && !isRetry) {
+						continue
+					}
+					d := document(gateway, minute, c.g3IsDead && minute >= start && strings.HasPrefix(gateway, "plant/"))
+					d.Storage.Forecast.Seconds = 30 * 86400 // the disk outlasts the outage
+					report := digest.NewReport(d, time.Duration(c.interval)*time.Minute)
+					value, err := json.Marshal(report)
+					rigtest.Must(t, err)
+					reports.Add(report.Key(), value, now)
+				}
+				var text strings.Builder
+				view := reports.View(now, "")
+				view.WriteMetrics(&text)
+				db.add(t, now, text.String(), map[string]string{"job": "cistern-fleet", "instance": "localhost:8080"})
+				db.markStale(now)
+			}
+			var fired []string
+			for alert, rule := range rules(t) {
+				for _, l := range firingBetween(t, rule, db.queryable(), start*time.Minute, (end-1)*time.Minute) {
+					subject := strings.TrimSuffix(l.Get("site")+"/"+l.Get("gateway"), "/")
+					fired = append(fired, alert+" "+rule.Labels["severity"]+" "+subject)
+				}
+			}
+			if got := strings.Join(fired, ", "); got != c.want {
+				t.Errorf("got the alerts %q, want %q", got, c.want)
+			}
+		})
+	}
+}
+
+// markStale ends the series that the scrape at the given time did not have, as Prometheus does.
+func (s scrapes) markStale(at time.Time) {
+	for _, series := range s {
+		if series.Floats[len(series.Floats)-1].T < at.UnixMilli() {
+			series.Floats = append(series.Floats, promql.FPoint{T: at.UnixMilli(), F: math.Float64frombits(value.StaleNaN)})
+		}
 	}
 }
