@@ -351,6 +351,7 @@ func (a *Agent) handleRequests() {
 	a.upstream.HandleRequests(s)
 	a.rollouts.HandleRequests(s)
 	a.reporter.HandleRequests(s)
+	check.HandleRequests(s, &a.config, a.store)
 	api.GetClock.Handle(s, a.time.Read)
 	api.ForgetDevice.Handle(s, a.servers.ForgetDevice)
 	api.GetBackup.Handle(s, a.backup)

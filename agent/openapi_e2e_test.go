@@ -82,6 +82,7 @@ func exerciseRecords(t *testing.T, c *contract) {
 
 	send(t, client, api.ListReplayable, api.ReplayableQuery{})
 	await.NoError(t, client.Replay(ctx, api.ReplayRequest{Stream: "mqtt"}, func(api.ReplayProgress) {}))
+	send(t, client, api.CheckUpstream, struct{}{})
 	send(t, client, api.RetryDrain, api.RetryRequest{Partition: api.AllPartitions})
 	send(t, client, api.PauseDrain, api.PauseRequest{Partition: api.AllPartitions, On: true})
 	a.publish(t, 0, "plant/press", "\xff")

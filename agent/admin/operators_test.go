@@ -19,7 +19,7 @@ func TestRequestsNeedOperator(t *testing.T) {
 	r := startRemote(t, nil)
 	guest := newSitePortClient(t, r.port.Addr().String(), r.key, nil)
 	betweenGateways := []string{"POST /api/v1/drain/pause", "POST /api/v1/drain/retry", "POST /api/v1/drain/replayable", "POST /api/v1/drain/replay",
-		"POST /api/v1/drain/search", "POST /api/v1/drain/skip-matching/local", "POST /api/v1/dismiss/local", "POST /api/v1/devices/roster", "POST /api/v1/auth"}
+		"POST /api/v1/drain/search", "POST /api/v1/drain/skip-matching/local", "POST /api/v1/dismiss/local", "POST /api/v1/devices/roster", "POST /api/v1/auth", "POST /api/v1/uplink/check"}
 	for pattern := range api.Routes() {
 		method, path, _ := strings.Cut(pattern, " ")
 		for name, c := range map[string]*api.Client{"site's key": guest, "operator's key": r.client(t, r.key)} {

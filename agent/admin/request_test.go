@@ -75,7 +75,7 @@ func TestRequestsWithoutHandlers(t *testing.T) {
 	c := api.NewClient(s.Socket)
 	for want, patterns := range map[error]string{
 		fault.NoSite:   "POST /api/v1/site/evacuate, POST /api/v1/site/remove, POST /api/v1/site/promote, POST /api/v1/site/elect, POST /api/v1/site/invite",
-		fault.NoUplink: "POST /api/v1/drain/pause, POST /api/v1/drain/skip, POST /api/v1/drain/retry",
+		fault.NoUplink: "POST /api/v1/drain/pause, POST /api/v1/drain/skip, POST /api/v1/drain/retry, POST /api/v1/uplink/check",
 	} {
 		for pattern := range strings.SplitSeq(patterns, ", ") {
 			method, path, _ := strings.Cut(pattern, " ")

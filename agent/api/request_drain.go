@@ -3,6 +3,7 @@ package api
 import (
 	"time"
 
+	"cistern/bridge/drain/preflight"
 	"cistern/gossip/base/fault"
 )
 
@@ -15,6 +16,8 @@ var (
 	SkipDrain = endpoint[SkipRequest, SkipResponse](Route{Pattern: "POST /api/v1/drain/skip", Unsupported: ErrNoUplink})
 	// RetryDrain sends dead-lettered records upstream again.
 	RetryDrain = endpoint[RetryRequest, RetryResponse](Route{Pattern: "POST /api/v1/drain/retry", Unsupported: ErrNoUplink, BetweenGateways: true})
+	// CheckUpstream tests each step of a new connection from the gateway to its upstream. It writes nothing there.
+	CheckUpstream = endpoint[struct{}, preflight.Report](Route{Pattern: "POST /api/v1/uplink/check", Unsupported: ErrNoUplink, BetweenGateways: true, ReadOnly: true, Unaudited: true})
 )
 
 // ErrNoUplink is returned for a drain request if the gateway has no uplink.

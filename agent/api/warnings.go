@@ -13,6 +13,7 @@ import "slices"
 //   - Severity and Area select the alert in docs/monitoring/alerts.yml. TestRulesAreComplete checks that each error and
 //     warning has exactly one.
 //   - Effect decides what the health summary says about the safety of messages.
+//   - Commands in the texts are adapted to their reader: see agent/fleet/commands.go.
 //   - Private keeps a detail from viewers who may not see devices. Set it when a new condition names one.
 //
 // `make docs` regenerates docs/reference/warnings.md, the list of codes in openapi.yaml, and
@@ -167,7 +168,7 @@ var Definitions = []Definition{
 		"Restore the uplink, free up space on the file system, or raise max_bytes in [storage]. Don't remove the disk: it holds the backlog.", ""},
 		Area: AreaDisk, Effect: EffectRejects, One: "the disk of %s is full"},
 	{Warning: Warning{SiteNoQuorum, Failing, "the site has no quorum",
-		"Bring the missing gateways back, or repair the network between them. Only if they are permanently gone, run `cistern site remove` with their names.", ""},
+		"Bring the missing gateways back, or repair the network between them. Only if they are permanently gone, run `cistern site remove NAME...` on a remaining gateway.", ""},
 		Area: AreaSite, Causes: []Code{GatewayDown, GatewayStopped, LinkFaulty, StoreFailed}, One: "%s has no quorum"},
 	{Warning: Warning{PartitionLeaderless, Failing, "a partition has no leader",
 		"Bring the missing gateway or disk back: it may have records that no other has. Only if it is permanently gone, run `cistern partitions elect --unclean`.", ""},
@@ -191,7 +192,7 @@ var Definitions = []Definition{
 		"Check the power, the network and the uplink. Acknowledged records stay on disk.", ""},
 		Area: AreaSite, Effect: EffectUnknown, One: "%s is not reporting", Many: "%s are not reporting"},
 	{Warning: Warning{RecordsLost, Warn, "records are missing from the backlog",
-		"`cistern verify` lists them. If a disk lost them, replace it. This warning stays until you run:", "cistern dismiss"},
+		"`cistern verify` lists them, on a gateway or with --brokers. If a disk lost them, replace it. This warning stays until you run:", "cistern dismiss"},
 		Area: AreaRecords, Effect: EffectLost, Dismissible: true},
 	{Warning: Warning{RecordsMaybeLost, Warn, "some stored data is unaccounted for",
 		"Recover what you can first: see docs/guides/replace.md. If a disk is missing, start a gateway with it, or else repeat recent changes to users and ACLs. To accept what remains missing:", "cistern dismiss"},
@@ -200,10 +201,10 @@ var Definitions = []Definition{
 		"Set data in [gateway] to a directory on a disk or a volume. Wait until the backlog is empty before you restart.", ""},
 		Area: AreaRecords, Effect: EffectMaybeLost, One: "the data directory of %s is temporary"},
 	{Warning: Warning{AssertionFailed, Warn, "Cistern has found a bug in itself",
-		"Report it with the output of `cistern bundle` from each gateway. Then restart the gateway, and check the records:", "cistern verify"},
+		"Report it with the output of `cistern bundle` from each gateway. Then restart the gateway, and check the records, on a gateway or with --brokers:", "cistern verify"},
 		Area: AreaRecords, Effect: EffectUnknown, Private: true},
 	{Warning: Warning{ReportsUnread, Warn, "not all reports were read",
-		"The affected gateways may have any problem. To see it, run this at their site:", "cistern status"},
+		"The affected gateways may have any problem. To see it:", "cistern status"},
 		Area: AreaFleet, Effect: EffectUnknown},
 	{Warning: Warning{GatewayDown, Warn, "a gateway is down",
 		"Check the power and the network. To replace a broken gateway:", "cistern site invite"},
@@ -290,7 +291,7 @@ var Definitions = []Definition{
 		"Start the service again. To replace a gateway, see docs/guides/replace.md.", ""},
 		Area: AreaSite, One: "%s is stopped", Many: "%s are stopped"},
 	{Warning: Warning{PossibleDuplicates, Info, "records may have arrived twice",
-		"This note clears after a day. To find out whether they did:", "cistern verify"},
+		"This note clears after a day. To find out whether they did, on a gateway or with --brokers:", "cistern verify"},
 		Area: AreaRecords},
 	{Warning: Warning{TimestampsReplaced, Info, "records have arrived with inexact timestamps",
 		"The header cistern.time has the original, and cistern.uncorrected means that the clock was not set. This note clears after a day.", ""},
@@ -311,7 +312,7 @@ var Definitions = []Definition{
 		"For more throughput, have devices send several messages at a time, or raise daily_write_budget in [storage].", ""},
 		Area: AreaDisk},
 	{Warning: Warning{ClockUnsynced, Info, "the clock may be wrong",
-		"Check with `timedatectl` that a time service is running.", ""},
+		"Check with `timedatectl` on that host that a time service is running.", ""},
 		Area: AreaGateway},
 	{Warning: Warning{UpstreamAdvice, Info, "the upstream's setup deserves a review",
 		"See docs/guides/upstream.md.", ""},

@@ -12,10 +12,12 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"cistern/agent/access"
 	"cistern/agent/admin"
+	"cistern/agent/api"
 	"cistern/agent/bridges"
 	"cistern/agent/config"
 	"cistern/agent/datadir"
@@ -92,10 +94,31 @@ func Upstream(ctx context.Context, c config.Config) (preflight.Report, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, upstreamTimeout)
 	defer cancel()
-	report, err := uplink.Try(ctx, &c, store)
+	return tryUpstream(ctx, &c, store)
+}
+
+// HandleRequests serves api.CheckUpstream for a running gateway, if it has an upstream.
+func HandleRequests(server api.Registry, c *config.Config, store *segstore.Store) {
+	if c.Uplink.Upstream() == config.UpstreamNone {
+		return
+	}
+	var running sync.Mutex // the uplink may be slow and metered
+	api.CheckUpstream.Handle(server, func(ctx context.Context, _ struct{}) (preflight.Report, error) {
+		if !running.TryLock() {
+			return preflight.Report{}, fault.Unavailable.Errorf("the gateway is already checking its upstream: try again in a minute")
+		}
+		defer running.Unlock()
+		return tryUpstream(ctx, c, store)
+	})
+}
+
+// tryUpstream is [uplink.Try], with a finding if ctx ends first.
+func tryUpstream(ctx context.Context, c *config.Config, store *segstore.Store) (preflight.Report, error) {
+	start := time.Now()
+	report, err := uplink.Try(ctx, c, store)
 	if ctx.Err() != nil {
 		report.Findings = append(report.Findings, preflight.Finding{Result: preflight.Failed, Subject: "time limit",
-			Text: "the check did not finish within " + human.Age(upstreamTimeout), Fix: "check the link, and run the check again"})
+			Text: "the check did not finish within " + human.Age(time.Since(start).Round(time.Second)), Fix: "check the link, and run the check again"})
 	}
 	return report, err
 }

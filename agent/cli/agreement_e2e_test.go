@@ -219,6 +219,15 @@ func (a *agreementSite) fleetBacklogs() string {
 	return fmt.Sprint(shown)
 }
 
+// withoutShell removes from the problems in a web UI what it adds to their commands: how and where to run them.
+func (a *agreementSite) withoutShell(i int, problems any) any {
+	a.Helper()
+	text, err := json.Marshal(problems)
+	await.NoError(a, err)
+	data := filepath.Join(a.gateways[i].dir, "cistern-data")
+	return a.decode(strings.NewReplacer(" --data "+data, "", fmt.Sprintf(" (on g%d)", i), "").Replace(string(text)))
+}
+
 // compare returns a difference between two views of gateway i, or "". Gateway other is asked, too.
 func (a *agreementSite) compare(i, other int, name string) string {
 	a.Helper()
@@ -229,7 +238,7 @@ func (a *agreementSite) compare(i, other int, name string) string {
 	}
 	view := a.webJSON(i, "/api/v1/fleet").(map[string]any)
 	ofSite := maps.Clone(status.(map[string]any)) // the command adds the view of the site
-	ofSite["summary"], ofSite["problems"], ofSite["gateways"] = view["summary"], view["problems"], view["gateways"]
+	ofSite["summary"], ofSite["problems"], ofSite["gateways"] = view["summary"], a.withoutShell(i, view["problems"]), view["gateways"]
 	var partitions, drained []any
 	for _, stream := range status.(map[string]any)["streams"].([]any) {
 		for _, p := range stream.(map[string]any)["partitions"].([]any) {

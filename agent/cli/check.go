@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,7 +13,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/segstore"
 )
@@ -20,7 +23,8 @@ import (
 const checkHelp = `Check looks for errors in the config of the gateway on this host. If the gateway
 is stopped, it then reads all its records. Finally, it tests the upstream. It
 changes nothing. With a FILE it checks only that config and its upstream; with a
-DIR, only those records.
+DIR, only those records. With --gateway, or the --data of a running gateway,
+that gateway tests its upstream.
 
     $ sudo cistern check
     $ cistern check cistern.toml
@@ -53,12 +57,28 @@ original does not have.
 
 func newCheck() *cobra.Command {
 	var offline bool
-	c := localCommand(withJSON(&cobra.Command{
+	var gateway gatewayFlags
+	c := withJSON(&cobra.Command{
 		Use:   "check [FILE|DIR]",
 		Short: "check the config, the records and the upstream",
 		Long:  checkHelp,
 		Args:  arguments(0, 1, "one FILE or DIR at most"),
-	}), func(c *cobra.Command, gateway *gatewayFlags, args []string) error {
+	})
+	c.RunE = func(c *cobra.Command, args []string) error {
+		asJSON, _ := c.Flags().GetBool("json")
+		onlyFiles := len(args) > 0 || offline || asJSON
+		if onlyFiles && gateway.remote.gateway != "" {
+			return usageError("remove --gateway, or run the command on the gateway", "a FILE, a DIR, --offline and --json are for this host")
+		}
+		if !onlyFiles {
+			client, d, err := gatewayToAsk(c.Context(), gateway)
+			if err != nil {
+				return err
+			}
+			if client != nil {
+				return checkRunning(c, client, d)
+			}
+		}
 		if len(args) > 0 {
 			if gateway.config+gateway.data != "" {
 				return errNamedTwice(args[0])
@@ -69,10 +89,29 @@ func newCheck() *cobra.Command {
 				gateway.config = args[0]
 			}
 		}
-		return runChecks(c, gateway, len(args) > 0 || offline, offline)
-	})
+		return runChecks(c, &gateway, len(args) > 0 || offline, offline)
+	}
+	gateway.addClientFlags(c)
 	c.Flags().BoolVar(&offline, "offline", false, "the file is for another host: check only the file")
 	return c
+}
+
+// gatewayToAsk returns a client and the status of the gateway if only it can test its upstream: it is on another host, or
+// it is running and the flags don't lead to its config. Otherwise the client is nil.
+func gatewayToAsk(ctx context.Context, gateway gatewayFlags) (*api.Client, *api.Document, error) {
+	var d *api.Document
+	client, err := gateway.client()
+	isRemote := gateway.remote.gateway != "" || gateway.remote.keyFile != ""
+	if !isRemote && gateway.config != "" {
+		return nil, nil, nil
+	}
+	if err == nil {
+		d, err = client.Status(ctx)
+	}
+	if !isRemote && (err != nil || d.Uplink.State == status.UplinkNone) {
+		return nil, nil, nil // runChecks reports what is wrong with its files
+	}
+	return client, d, err
 }
 
 // runChecks checks the config of a gateway, if it has one, then its records, and then its upstream. With onlyOne it checks

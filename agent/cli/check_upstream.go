@@ -8,9 +8,11 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/api"
 	"cistern/agent/check"
 	"cistern/agent/config"
 	"cistern/bridge/drain/preflight"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 )
 
@@ -21,14 +23,34 @@ func checkUpstream(c *cobra.Command, conf config.Config) error {
 	if conf.Uplink.Upstream() == config.UpstreamNone {
 		return nil
 	}
-	out := c.OutOrStdout()
-	fmt.Fprintf(out, "\nTrying the upstream %s\n", strings.Join(conf.Uplink.Addresses(), ", "))
+	fmt.Fprintf(c.OutOrStdout(), "\nTrying the upstream %s\n", strings.Join(conf.Uplink.Addresses(), ", "))
 	report, err := check.Upstream(c.Context(), conf)
 	if err = errors.Join(err, c.Context().Err()); err != nil {
 		return err
 	}
+	return printUpstream(c, &report)
+}
+
+// checkRunning has a running gateway test its upstream, and prints the result. d is its status.
+func checkRunning(c *cobra.Command, client *api.Client, d *api.Document) error {
+	name := human.Printable(d.Gateway.Name)
+	writeLine(c.OutOrStdout(), "Not checked: the config and the records of %s, which is running.", name)
+	writeLine(c.OutOrStdout(), "Trying the upstream %s from %s", human.Printable(strings.Join(d.Uplink.Brokers, ", ")), name)
+	report, err := api.CheckUpstream.Send(c.Context(), client, struct{}{})
+	if errors.Is(err, fault.NotFound) { // it has an older version
+		return withHint(err, "run `sudo cistern check` on the gateway")
+	}
+	if err != nil {
+		return err
+	}
+	return printUpstream(c, &report)
+}
+
+// printUpstream prints a report, and returns an error if a step has failed.
+func printUpstream(c *cobra.Command, report *preflight.Report) error {
+	out := c.OutOrStdout()
 	var b strings.Builder
-	showUpstream(&b, newColors(out), &report)
+	showUpstream(&b, newColors(out), report)
 	if _, err := fmt.Fprint(out, b.String()); err != nil {
 		return err
 	}

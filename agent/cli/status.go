@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"cistern/agent/fleet"
 	"cistern/bridge/status"
 	"cistern/gossip/base/human"
+	"cistern/gossip/base/sys"
 	"cistern/gossip/metadata"
 )
 
@@ -86,8 +88,41 @@ func viewCommand(c *cobra.Command, choose func(*api.Document, *fleet.View) (any,
 		if err != nil {
 			return err
 		}
-		return printResult(c, part, func(b *strings.Builder, p colors, _ any) { show(b, p, d, &v, wide) })
+		return printResult(c, part, func(b *strings.Builder, p colors, _ any) {
+			v.AdaptCommands(shellOf(c, d))
+			show(b, p, d, &v, wide)
+		})
 	})
+}
+
+// shellOf returns the shell in which c was typed, so that suggested commands reach the site as c did. d is the status
+// that c has read.
+func shellOf(c *cobra.Command, d *api.Document) fleet.Shell {
+	repeat := func(names ...string) (flags string) {
+		for _, name := range names {
+			if f := c.Flags().Lookup(name); f.Changed {
+				flags += " --" + name + " " + sys.ShellQuote(f.Value.String())
+			}
+		}
+		return flags
+	}
+	s := fleet.Shell{Sudo: os.Geteuid() == 0 && os.Getenv("SUDO_USER") != "", Flags: map[string]string{}}
+	common := repeat("config", "overlay", "data", "key-file", "operator-key")
+	s.Flags[fleet.AnyGateway] = repeat("gateway") + common
+	if !c.Flags().Changed("node") { // otherwise d has only passed through the gateway that the flags reach
+		s.Flags[d.Gateway.Name] = s.Flags[fleet.AnyGateway]
+	}
+	if d.Site == nil {
+		return s
+	}
+	isRemote := c.Flags().Lookup("gateway").Value.String() != "" // see gatewayFlags.client
+	s.LacksOperatorKey = !isRemote && !d.Site.NoOperators
+	for _, m := range d.Site.Members {
+		if _, isKnown := s.Flags[m.Name]; isRemote && !isKnown && m.Address != "" {
+			s.Flags[m.Name] = " --gateway " + sys.ShellQuote(m.Address) + common
+		}
+	}
+	return s
 }
 
 // othersTimeout is the time limit for the status of the other gateways of a site.

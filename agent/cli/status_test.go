@@ -10,6 +10,7 @@ import (
 	"cistern/agent/fleet"
 	"cistern/agent/health/warn"
 	"cistern/bridge/status"
+	"cistern/gossip/base/await"
 )
 
 // The status shows the uplink's bottleneck and its repeated records, whether or not there is a warning.
@@ -50,6 +51,25 @@ func TestStatusFitsOnAScreen(t *testing.T) {
 	for _, want := range []string{"c is down", "Stored messages are safe.", "cistern site invite", "kafka-1.example.com", "cistern check", "boiler"} {
 		if !strings.Contains(b.String(), want) {
 			t.Errorf("the status lacks %q:\n%s", want, &b)
+		}
+	}
+}
+
+// TestSuggestedCheckReachesTheAffectedGateway reads the status of g1 while only the uplink of g2 is down.
+func TestSuggestedCheckReachesTheAffectedGateway(t *testing.T) {
+	for flags, want := range map[string]string{
+		"--gateway g1 --key-file k":  "cistern check --gateway 10.0.0.2:7611 --key-file k",
+		"--gateway g2 --node g1":     "cistern check --gateway 10.0.0.2:7611",
+		"--data /var/lib/my-gateway": "(on g2): sudo cistern check",
+	} {
+		c := newStatus()
+		await.NoError(t, c.ParseFlags(strings.Fields(flags)))
+		d := &api.Document{Gateway: api.Gateway{Name: "g1"}, Site: &api.Site{}}
+		d.Site.Members = []api.Member{{Name: "g1", Meta: api.Meta{Address: "10.0.0.1:7611"}, Self: true}, {Name: "g2", Meta: api.Meta{Address: "10.0.0.2:7611"}}}
+		v := fleet.View{Gateway: "g1", Problems: []fleet.Problem{{Warning: api.UplinkDown.Warning(), Gateways: []fleet.Affected{{Name: "g2"}}}}}
+		v.AdaptCommands(shellOf(c, d))
+		if got := v.Problems[0].Hint + " " + v.Problems[0].Command; !strings.HasSuffix(got, want) {
+			t.Errorf("status %s: got %q, want it to end in %q", flags, got, want)
 		}
 	}
 }

@@ -152,6 +152,7 @@ func (r *Reader) View(_ context.Context, site string) View {
 	if site == "" && !measured && noneAlive {
 		v = r.fleet.View(now, site, append(more, allUnresponsive(now))...)
 	}
+	v.AdaptCommands(Shell{})
 	v.ReportedBy = "any client that may write to " + r.topic + "; reports are not signed"
 	return v
 }

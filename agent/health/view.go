@@ -3,13 +3,14 @@ package health
 import (
 	"cmp"
 	"context"
+	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"cistern/agent/admin/webui"
 	"cistern/agent/api"
 	"cistern/agent/fleet"
+	"cistern/gossip/base/sys"
 )
 
 var _ webui.Source = (*Reports)(nil)
@@ -53,12 +54,35 @@ func (r *Reports) view(ctx context.Context, hidesDevices bool) fleet.View {
 	formed := r.cfg.Site.ID() != ""
 	v := fleet.NewView(now, self.Site, fleet.Members(self.Site, members, formed, reported))
 	v.Gateway = self.Name
-	for i := range v.Problems {
-		if p := &v.Problems[i]; r.cfg.Packaged && strings.HasPrefix(p.Command, "cistern ") {
-			p.Command = "sudo " + p.Command // only root may access the packaged service
-		}
-	}
+	v.AdaptCommands(r.shell())
 	return v
+}
+
+// shell returns the shell for the commands in the web UI. Nothing is known about the browser's host, so it is on this gateway.
+func (r *Reports) shell() fleet.Shell {
+	self := &r.cfg.File.Gateway
+	flags := ""
+	switch file := r.cfg.File.Sources().File; {
+	case r.cfg.Packaged: // commands find it by themselves
+	case r.cfg.File.Status.Socket != "" && file != "":
+		flags = pathFlag("config", file)
+	default:
+		flags = pathFlag("data", self.Data)
+	}
+	return fleet.Shell{
+		Sudo:             r.cfg.Packaged, // only root may access the packaged service
+		Flags:            map[string]string{fleet.AnyGateway: flags, self.Name: flags},
+		Place:            "on " + self.Name,
+		LacksOperatorKey: len(r.cfg.File.Site.Operators) > 0,
+	}
+}
+
+// pathFlag returns a flag with a path that is valid in any directory.
+func pathFlag(name, path string) string {
+	if absolute, err := filepath.Abs(path); err == nil {
+		path = absolute
+	}
+	return " --" + name + " " + sys.ShellQuote(path)
 }
 
 // lastReportsOfAbsent returns api.Document.LastReports. site may be nil.

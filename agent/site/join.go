@@ -68,7 +68,7 @@ func (j *joinState) reason() string {
 	case j.site == "" && len(j.members) >= metadata.MaxMembers:
 		return fmt.Sprintf("the site has %d gateways, and %d is the limit; remove one that is permanently gone: `cistern site remove NAME`", len(j.members), metadata.MaxMembers)
 	case j.site == "" && len(j.members) > 0 && j.noMajority:
-		return fmt.Sprintf("the site of %s has no majority, so no gateway can join it. Bring its other gateways back. If they are permanently gone, or have lost the site's metadata: run `cistern site remove NAME...` with their names on a gateway that has it", j.names())
+		return fmt.Sprintf("the site of %s has no majority, so no gateway can join it. Bring its other gateways back. If they are permanently gone, or have lost the site's metadata: run `cistern site remove NAME...` on a gateway that has it", j.names())
 	case j.site == "" && j.forming != "": // a site does not add a gateway that has begun to form another one
 		return j.forming
 	case j.site == "" && len(j.members) > 0:

@@ -3465,6 +3465,43 @@ components:
         stream:
           type: string
       type: object
+    preflight.Finding:
+      description: Finding is the result of one step of a check. Its text may quote the upstream, so it must be escaped before it is printed to a terminal.
+      properties:
+        fix:
+          description: always set if `result` is Failed; commands are in backquotes
+          type: string
+        result:
+          description: '"ok", "unknown", "warning" or "failed"'
+          type: string
+        subject:
+          description: such as "`"TLS"`" or "topic mqtt"
+          type: string
+        text:
+          type: string
+      required:
+        - result
+        - subject
+        - text
+      type: object
+    preflight.Report:
+      description: Report is the result of a check.
+      properties:
+        advertised:
+          description: '`advertised` has the addresses (host:port) at which Kafka tells its clients to reach its brokers.'
+          items:
+            type: string
+          type: array
+        findings:
+          items:
+            $ref: '#/components/schemas/preflight.Finding'
+          type: array
+        guarantee:
+          description: '`guarantee` describes, in complete sentences, how records are delivered to this upstream.'
+          type: string
+      required:
+        - guarantee
+      type: object
     problem.Problem:
       description: Problem is a reason why a device cannot connect or why its messages are not being stored. `client_id`, `user` and `address` are empty if they are unknown, or if the entry covers several devices.
       properties:
@@ -6284,6 +6321,44 @@ paths:
       x-listeners:
         - tcp-loopback
         - tcp-https
+  /api/v1/uplink/check:
+    post:
+      description: |-
+        Tests each step of a new connection from the gateway to its upstream. It writes nothing there.
+
+        Served on `socket`, `site-port`.
+      operationId: CheckUpstream
+      requestBody:
+        content:
+          application/json:
+            schema:
+              properties: {}
+              type: object
+        description: At most 4 KiB.
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: '#/components/schemas/preflight.Report'
+          description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
+        "404":
+          $ref: '#/components/responses/NotFound'
+        "409":
+          $ref: '#/components/responses/Conflict'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
+      summary: Tests each step of a new connection from the gateway to its upstream.
+      tags:
+        - uplink
+      x-listeners:
+        - socket
+        - site-port
   /api/v1/users:
     get:
       description: |-

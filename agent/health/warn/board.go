@@ -28,7 +28,7 @@ func (c *check) checkBoard() {
 	c.when(supply.UnderVoltage, api.HardwareStressed, "The supply voltage is too low. Use a stronger power supply or a shorter cable.")
 	c.when(supply.UnderVoltageSinceStart && !supply.UnderVoltage, api.RecentFault, "The supply voltage has been too low at times since the gateway started.")
 	c.when(b.Hottest() >= tooHot, api.HardwareStressed, "The board is at %.0f °C. Improve its ventilation, or add a heat sink.", b.Hottest())
-	c.when(len(b.Problems) > 0, api.ConfigInvalid, "The gateway runs without a part of its board: %s. Compare [board] with the output of `cistern board`.", human.Names(b.Problems))
+	c.when(len(b.Problems) > 0, api.ConfigInvalid, "The gateway runs without a part of its board: %s. Compare [board] with the output of `cistern board` on the gateway.", human.Names(b.Problems))
 }
 
 // isOverBudget reports whether too much was written to the disk that holds the data directory. The journal's

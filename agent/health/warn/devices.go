@@ -14,7 +14,7 @@ import (
 // checkDevices covers what the servers have rejected.
 func (c *check) checkDevices() {
 	c.when(c.SessionError != "", api.TaskFailed, "Devices may miss messages while offline, because their sessions are not stored: %s.", c.SessionError)
-	c.when(c.RetainedError != "", api.QuotaExceeded, "In the last day, %s. Delete retained messages with `mosquitto_pub -r -n -t TOPIC`.", c.RetainedError)
+	c.when(c.RetainedError != "", api.QuotaExceeded, "In the last day, %s. Delete retained messages with `mosquitto_pub -h GATEWAY -r -n -t TOPIC`.", c.RetainedError)
 	c.when(c.RetainedInMemory, api.TaskFailed, "Some retained messages are only in memory, because no copy can be written. Free up space before you stop the gateway.")
 	for i := range c.MQTT.Problems {
 		p := &c.MQTT.Problems[i]

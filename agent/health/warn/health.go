@@ -90,7 +90,7 @@ func (c *check) raise(code api.Code, format string, args ...any) *finding {
 	if f.count <= maxRepeats {
 		f.Detail = strings.TrimSpace(f.Detail + " " + fmt.Sprintf(format, args...))
 	} else if f.count == maxRepeats+1 {
-		f.Detail += " There are more in `cistern status --json`."
+		f.Detail += fmt.Sprintf(" There are more in `cistern status --json --node %s`.", c.Gateway.Name)
 	}
 	return f
 }

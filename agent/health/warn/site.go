@@ -8,6 +8,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/health/digest"
+	"cistern/bridge/netutil/admission"
 	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
@@ -56,13 +57,14 @@ func (c *check) checkSite() {
 // checkSiteSetup covers mistakes in the site's setup. No election causes those, so they have no grace period.
 func (c *check) checkSiteSetup() {
 	s := c.Site
-	c.when(s.NameConflict != "", api.SiteConflict, "The gateways at %s. Rename one with `sudo hostnamectl set-hostname NAME`, or with name in [gateway].", s.NameConflict)
+	c.when(s.NameConflict != "", api.SiteConflict, "The gateways at %s. To rename one, run `sudo hostnamectl set-hostname NAME` on it, or set name in [gateway].", s.NameConflict)
 	c.when(s.Conflict != "", api.SiteConflict, "Two sites have the same key: %s. To merge them, stop the gateways of one, run `cistern site remove` on each, and start them.", s.Conflict)
 	c.when(len(s.KeyMismatch) > 0, api.SiteConflict, "Another site key is in use at %s. Copy the site's key file there, unless that may be a stolen disk: see docs/guides/secure.md.", human.Names(s.KeyMismatch))
 	c.when(len(s.ConfigDiffs) > 0, api.ConfigInvalid, "The local config and the site disagree about the options of %s. Correct the former, or run `cistern config set stream.NAME.OPTION=VALUE`.", human.Names(s.ConfigDiffs))
 	c.when(len(s.UsersIgnored) > 0, api.ConfigInvalid, "Without an operator's signature, %s can't log in. Sign a user whom you know with `cistern user sign NAME`. Otherwise suspect a stolen disk, and rotate the site key.", human.Names(s.UsersIgnored))
 	c.when(len(s.UsersUnsigned) > 0, api.ConfigInvalid, "Until an operator runs `cistern user sign`, %s can't log in at a new gateway.", human.Names(s.UsersUnsigned))
-	c.when(s.NoOperators, api.SetupAdvice, "The site has no operators, so a stolen disk gives control of it. Create a key on your workstation with `cistern operator`.")
+	isExposed := !admission.IsLoopback(cmp.Or(s.Self(), new(api.Member)).Address) // otherwise no other host can use the site key
+	c.when(s.NoOperators && isExposed, api.SetupAdvice, "The site has no operators, so a stolen disk gives control of it. Create a key with `cistern operator` on your workstation.")
 	c.when(s.NoMDNS != "", api.SetupAdvice, "mDNS can't discover gateways: %s.", s.NoMDNS)
 }
 

@@ -5,7 +5,11 @@
 // creates anything upstream, and reports whatever it can't determine that way as [Unknown].
 package preflight
 
-import "slices"
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
 
 // Result is the outcome of one step of a check.
 type Result uint8
@@ -18,24 +22,39 @@ const (
 	Failed         // something that is configured does not work
 )
 
-func (r Result) String() string { return [...]string{"ok", "unknown", "warning", "FAILED"}[r] }
+var resultNames = []string{"ok", "unknown", "warning", "FAILED"}
+
+func (r Result) String() string { return resultNames[r] }
+
+// MarshalText returns "ok", "unknown", "warning" or "failed".
+func (r Result) MarshalText() ([]byte, error) { return []byte(strings.ToLower(r.String())), nil }
+
+// UnmarshalText accepts only the texts of MarshalText.
+func (r *Result) UnmarshalText(text []byte) error {
+	i := slices.IndexFunc(resultNames, func(name string) bool { return strings.ToLower(name) == string(text) })
+	if i < 0 {
+		return fmt.Errorf("%.32q is not the result of a check", text)
+	}
+	*r = Result(i)
+	return nil
+}
 
 // Finding is the result of one step of a check. Its text may quote the upstream, so it must be escaped before
 // it is printed to a terminal.
 type Finding struct {
-	Result  Result
-	Subject string // such as "TLS" or "topic mqtt"
-	Text    string
-	Fix     string // always set if Result is Failed; commands are in backquotes
+	Result  Result `json:"result"`  // "ok", "unknown", "warning" or "failed"
+	Subject string `json:"subject"` // such as "TLS" or "topic mqtt"
+	Text    string `json:"text"`
+	Fix     string `json:"fix,omitempty"` // always set if Result is Failed; commands are in backquotes
 }
 
 // Report is the result of a check.
 type Report struct {
-	Findings []Finding
+	Findings []Finding `json:"findings,omitempty"`
 	// Guarantee describes, in complete sentences, how records are delivered to this upstream.
-	Guarantee string
+	Guarantee string `json:"guarantee"`
 	// Advertised has the addresses (host:port) at which Kafka tells its clients to reach its brokers.
-	Advertised []string
+	Advertised []string `json:"advertised,omitempty"`
 }
 
 // Unreachable is the guarantee for an upstream that can't be reached.

@@ -21,6 +21,7 @@ import (
 )
 
 func TestPlayground(t *testing.T) {
+	t.Parallel()
 	bin := t.TempDir()
 	await.NoError(t, rig.Build(t.Context(), "../../..", bin, "cistern/agent/cistern", "cistern/cross/demo/playground"))
 	tmp, err := os.MkdirTemp("", "") // t.TempDir may be too long for a Unix socket
@@ -66,8 +67,16 @@ func TestPlayground(t *testing.T) {
 				t.Errorf("Kafka has %q, want %q", got, want)
 			}
 		}
+		awaitNoNotes := func() {
+			t.Helper()
+			await.True(t, func() bool {
+				out, _ := exec.Command(status[0], append(status[1:], "--wide")...).CombinedOutput()
+				return strings.HasPrefix(string(out), "All is well.") && !strings.Contains(string(out), "note:")
+			}, "a status without warnings and notes")
+		}
 
 		press("p", `1 in Kafka, the latest: my/topic 21.5`)
+		awaitNoNotes()
 		press("u", `Cut the uplink`)
 		await.NoError(t, publishOnce(mqtt, "test", ownTopic, "before the kill", await.Limit))
 		press("1", `gateway-1 +killed`) // it is the first owner of the virtual IP
@@ -90,6 +99,7 @@ func TestPlayground(t *testing.T) {
 		s.expect(`gateway-1[ *]+up`)
 		s.expect(`3 in Kafka, the latest: my/topic after the kill`)
 		checkKafka("21.5", "before the kill", "after the kill")
+		awaitNoNotes()
 
 		await.NoError(t, s.cmd.Process.Signal(syscall.SIGTERM))
 		await.NoError(t, s.cmd.Wait())

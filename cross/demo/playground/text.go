@@ -40,7 +40,7 @@ func (p *playground) intro() []line {
 		line{{plain, fmt.Sprintf("  mosquitto_sub %s -v -t '%s#'", mqtt, plantPrefix)}},
 		// kcat exits after an empty fetch. With its default wait of 500 ms, the sensors rarely allow one.
 		line{{plain, fmt.Sprintf(`  %s -Ceqt %s -X fetch.wait.max.ms=10 -K= | grep %s`, kcat, u.topic, ownTopic)}},
-		line{{plain, fmt.Sprintf("  %s status --data %s", p.cistern, p.data)}, {dim, "    # or tail, or devices"}},
+		line{{plain, fmt.Sprintf("  %s status --data %s", p.cistern, p.data)}, {dim, "    # or tail, devices, check"}},
 		nil,
 	)
 }

@@ -7,12 +7,14 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/pelletier/go-toml/v2"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/agent/config"
 	"cistern/bridge/drain/kafkasink"
@@ -59,13 +61,32 @@ func (p *playground) startStandIn(dir string) (*upstream, error) {
 		return nil, err
 	}
 	u.config = fmt.Sprintf("[uplink.kafka]\nbrokers = [%q]\n", u.brokers)
-	client, err := fakekafka.NewReader(u.brokers).Client(kgo.ConsumeTopics(u.topic),
-		kgo.MetadataMinAge(250*time.Millisecond)) // the topic exists only once a gateway has created it
+	client, err := fakekafka.NewReader(u.brokers).Client()
 	if err != nil {
 		return nil, err
 	}
 	running.Go(func() { u.consumer.run(ctx, client) })
+	if err := createTopic(ctx, client, u.topic); err != nil {
+		return nil, fmt.Errorf("creating the topic %s: %w", u.topic, err)
+	}
+	client.AddConsumeTopics(u.topic)
 	return u, nil
+}
+
+// createTopic creates a topic that is limited by size and not by age, as an operator should. With either of the
+// defaults, that of Kafka or that of the gateways, the status would rightly have a note.
+func createTopic(ctx context.Context, client *kgo.Client, name string) error {
+	request := kmsg.NewPtrCreateTopicsRequest()
+	request.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: name, NumPartitions: partitions, ReplicationFactor: 1,
+		Configs: []kmsg.CreateTopicsRequestTopicConfig{
+			{Name: "retention.ms", Value: new("-1")},
+			{Name: "retention.bytes", Value: new(strconv.Itoa(standInRetention))},
+		}}}
+	response, err := request.RequestWith(ctx, client)
+	if err != nil {
+		return err
+	}
+	return kerr.ErrorForCode(response.Topics[0].ErrorCode)
 }
 
 // arrivals describes the records in the stand-in.
