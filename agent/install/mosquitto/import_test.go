@@ -24,7 +24,11 @@ func writeFiles(t *testing.T, files ...string) (dir string) {
 	for file := range slices.Chunk(files, 2) {
 		path := filepath.Join(dir, file[0])
 		await.NoError(t, os.MkdirAll(filepath.Dir(path), 0o700))
-		await.NoError(t, os.WriteFile(path, []byte(strings.ReplaceAll(file[1], "DIR", dir)), 0o600))
+		text := file[1]
+		if !strings.HasPrefix(text, "-----BEGIN") { // random base64 can have these letters too
+			text = strings.ReplaceAll(text, "DIR", dir)
+		}
+		await.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 	}
 	return dir
 }
