@@ -79,7 +79,7 @@ func TestRequestsAreAudited(t *testing.T) {
 		s.Bundle = map[string]func(io.Writer) error{"log.txt": func(io.Writer) error { return nil }}
 	})
 	patterns := map[string]string{"GET /api/v1/tail?last=-1": "tail", "GET /api/v1/bundle/log.txt": "bundle", "GET /debug/pprof/": "profile"}
-	readOnly := []string{"POST /api/v1/config/validate", "POST /api/v1/devices/roster", "POST /api/v1/auth"}
+	readOnly := []string{"POST /api/v1/config/validate", "POST /api/v1/uplink/check", "POST /api/v1/devices/roster", "POST /api/v1/auth"}
 	for pattern := range api.Routes() {
 		if strings.HasPrefix(pattern, "POST ") && !slices.Contains(readOnly, pattern) {
 			patterns[pattern] = auditAction(pattern)

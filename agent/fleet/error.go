@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"cistern/agent/api"
-	"cistern/bridge/drain"
+	"cistern/bridge/drain/preflight"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/kafka"
 	"cistern/gossip/base/fault"
@@ -68,9 +68,9 @@ func Explain(c *kafka.Config, topic string, err error) error {
 	case errors.As(err, new(x509.UnknownAuthorityError)):
 		problem = "the upstream's certificate is signed by an unknown CA"
 		hint = "specify the CA certificate with --ca-file, or as ca_file in [uplink.kafka.tls]"
-	case drain.CertificateHint(err) != "":
+	case preflight.CertificateHint(err) != "":
 		problem = "no TLS connection to the upstream"
-		hint = drain.CertificateHint(err)
+		hint = preflight.CertificateHint(err)
 	case is(io.ErrUnexpectedEOF) && c.TLS == nil:
 		problem = "the upstream closed the connection"
 		hint = "this port may require TLS or a user: --tls, --user"

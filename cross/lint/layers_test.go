@@ -81,6 +81,7 @@ func TestAPIImportsOnlyLeaves(t *testing.T) {
 		"agent/host/privdrop",
 		"bridge/auth/operator",
 		"bridge/auth/userlist",
+		"bridge/drain/preflight",
 		"bridge/problem",
 		"bridge/status",
 		"firmware/hardware",

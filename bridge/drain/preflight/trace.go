@@ -12,7 +12,6 @@ import (
 	"sync"
 	"time"
 
-	"cistern/bridge/drain"
 	"cistern/gossip/base/human"
 )
 
@@ -159,8 +158,8 @@ func (t *Trace) Failure(err error, step, fix string) *Finding {
 		return failed(Connection, fmt.Sprintf("check [uplink.proxy], and the address in [%s]", t.Section))
 	case a.dialErr != nil:
 		return failed(Connection, fmt.Sprintf("check the address in [%s], that the link is up and the broker runs, and that firewalls allow TCP to %s", t.Section, a.address))
-	case drain.CertificateHint(err) != "":
-		return failed(TLS, drain.CertificateHint(err))
+	case CertificateHint(err) != "":
+		return failed(TLS, CertificateHint(err))
 	case isTimeout:
 		text = fmt.Sprintf("%s accepts a connection, but does not respond in time", a.address)
 		return failed(Connection, fmt.Sprintf("check the port and the use of TLS in [%s], any proxy or firewall on the way, and whether the link drops large packets", t.Section))
