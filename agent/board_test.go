@@ -310,7 +310,9 @@ led = { name = "nonexistent" }
 `)
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	go func() { ended <- Run(ctx, a.config, new(siteconfig.Dir), "test", slog.New(slog.DiscardHandler), Process{}) }()
+	go func() {
+		ended <- Run(ctx, a.config, new(siteconfig.Dir), "test", slog.New(slog.DiscardHandler), Process{})
+	}()
 	g := &boardGateway{TB: t, Agent: a}
 	var detail string
 	await.True(t, func() bool {

@@ -12,8 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"cistern/agent/api"
-	"cistern/bridge/drain/preflight"
 	"cistern/bridge/drain/kafkasink"
+	"cistern/bridge/drain/preflight"
 	"cistern/bridge/kafka"
 	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
