@@ -28,7 +28,8 @@ import (
 const (
 	// partitionsInterval is how often a bridge looks for new partitions.
 	partitionsInterval = time.Second
-	// maxReading is the number of partitions of a bridge that may have records in memory at the same time.
+	// maxReading is the number of partitions of a bridge that may have records in memory at the same time,
+	// apart from those that wait to resend a suspect.
 	maxReading = 4
 	// meteredRestoreInterval is how often unchanged retained messages may be restored over a link with limits.
 	meteredRestoreInterval = time.Hour
@@ -263,6 +264,10 @@ func (b *Bridge) Status() status.BridgeOutbound {
 var errNoRemoteTopic = &rejection{Rejection: client.Rejection{Packet: packet.TypePuback, Reason: packet.TopicNameInvalid},
 	local: "the topic is invalid or reserved on the broker"}
 
+// errTopicRefused is the error for a message whose topic the bridge has given up.
+var errTopicRefused = &rejection{Rejection: client.Rejection{Packet: packet.TypePuback, Reason: packet.NotAuthorized},
+	local: "not sent, because the broker keeps refusing this topic: correct the bridge's topics, or the broker's ACL"}
+
 // packetFor returns a message the way a bridge publishes it, with the device's properties and none of Cistern's. m
 // must match an outbound rule. The result is nil if topic, its name on the broker, can't be used.
 func (b *Bridge) packetFor(c *conn, m *record.Message) (p *packet.Publish, topic string) {
@@ -332,14 +337,16 @@ func (b *Bridge) publishRetained(c *conn) {
 	})
 	mayRetain := c.mayRetain(time.Now())
 	// A flapping connection must not use up the upstream's budget.
-	withUnchanged := mayRetain && (!b.cfg.Limiter.HasLimits() || time.Since(b.restoredAll) >= meteredRestoreInterval)
+	isAffordable := !b.cfg.Limiter.HasLimits() || time.Since(b.restoredAll) >= meteredRestoreInterval
+	withUnchanged := mayRetain && isAffordable && !c.isReplacement
 	if withUnchanged {
 		b.restoredAll = time.Now()
 	}
 	hasQoS0 := false
 	for m := range b.restorable(withUnchanged) {
 		p, topic := b.packetFor(c, m)
-		if p == nil || int64(p.Size(c.version)) > c.maxSize {
+		_, rejections := b.sink.refusals.lastResult(topic)
+		if p == nil || rejections > 0 || int64(p.Size(c.version)) > c.maxSize {
 			continue // this was reported for its record
 		}
 		p.Retain = mayRetain

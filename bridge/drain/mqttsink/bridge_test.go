@@ -110,17 +110,27 @@ func (l *bridgeLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, error)
 
 var sendAll = topicmap.Rules{{Filter: "#", Direction: topicmap.Out, QoS: 1}}
 
-// runBridge runs a bridge for one log until the test ends.
-func runBridge(t *testing.T, broker Config, c BridgeConfig, log *bridgeLog) *Bridge {
+// newBridge returns a bridge for logs that are numbered from 0.
+func newBridge(t *testing.T, broker Config, c BridgeConfig, logs ...*bridgeLog) *Bridge {
 	broker.QoS = 2
-	c.Partitions = func() []metadata.PartitionID { return []metadata.PartitionID{log.Partition()} }
-	c.OpenLog = func(metadata.PartitionID) (Log, error) { return log, nil }
+	var partitions []metadata.PartitionID
+	for _, log := range logs {
+		partitions = append(partitions, log.Partition())
+	}
+	c.Partitions = func() []metadata.PartitionID { return partitions }
+	c.OpenLog = func(p metadata.PartitionID) (Log, error) { return logs[p.Partition], nil }
 	if c.Retained == nil {
 		c.Retained = func(func(*record.Message) bool) {}
 	}
 	c.IsUnrelated = func(stream string) bool { return stream == "unrelated" }
 	b, err := NewBridge(broker, c)
 	await.NoError(t, err)
+	return b
+}
+
+// runBridge runs a bridge with short delays for one log, until the test ends.
+func runBridge(t *testing.T, broker Config, c BridgeConfig, log *bridgeLog) *Bridge {
+	b := newBridge(t, broker, c, log)
 	b.sink.Backoff = retry.Backoff{Min: time.Millisecond, Max: time.Millisecond}
 	b.sink.timing.suspect, b.sink.suspects.minTime = time.Millisecond, 0
 	b.sink.throttle.pause, b.sink.throttle.minLimit = time.Millisecond, 10_000

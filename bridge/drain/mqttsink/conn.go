@@ -53,6 +53,8 @@ type conn struct {
 	opened  time.Time
 	sending chan struct{} // wakes watch when a message is sent while none is in flight
 
+	isReplacement bool // see Sink.isReplacing
+
 	// Owned by the reader goroutine.
 	in       *packet.Reader
 	releases bool // there are PUBRELs in the write buffer
@@ -95,6 +97,7 @@ type pings struct {
 type inflightMsg struct {
 	offset                       int64
 	topic                        string
+	payloadBytes                 int
 	mode                         sendMode
 	credit                       credit
 	paced                        *pace.Reservation // nil except in a bridge
@@ -445,7 +448,7 @@ func (c *conn) informThrottle(err error) error {
 	suspected := false
 	anyRetained := false
 	for _, f := range c.inflight {
-		suspected = suspected || f.mode == delayed
+		suspected = suspected || f.mode == delayed || f.mode == doubted
 		anyRetained = anyRetained || f.retained
 	}
 	rejected, hasReason := errors.AsType[*rejection](err)

@@ -26,6 +26,27 @@ type negotiated struct {
 
 // dial connects with the best protocol that the broker accepts.
 func (s *Sink) dial(ctx context.Context) (*conn, error) {
+	return s.dialWith(ctx, s.cfg.Protocol.Candidates(s.cfg.Subscriber != nil))
+}
+
+// redial is like dial. After a connection that a record has ended, it keeps the protocol, since negotiating can take four connections.
+func (s *Sink) redial(ctx context.Context) (c *conn, err error) {
+	isReplacement := s.isReplacing.Swap(false)
+	if isReplacement {
+		c, err = s.dialWith(ctx, []client.Protocol{s.protocol})
+	} else {
+		c, err = s.dial(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	s.protocol = c.mqtt.Protocol
+	c.isReplacement = isReplacement
+	return c, nil
+}
+
+// dialWith connects with the first of the protocols that the broker accepts.
+func (s *Sink) dialWith(ctx context.Context, protocols []client.Protocol) (*conn, error) {
 	broker, err := s.clientConfig()
 	if err != nil {
 		return nil, err
@@ -38,7 +59,7 @@ func (s *Sink) dial(ctx context.Context) (*conn, error) {
 	session.NoRetain = !s.cfg.Retain
 	session.StateTopic = s.cfg.StateTopic
 	var first *client.Conn
-	accepted, err := client.Negotiate(s.cfg.Protocol.Candidates(s.cfg.Subscriber != nil), func(p client.Protocol) (*client.Conn, error) {
+	accepted, err := client.Negotiate(protocols, func(p client.Protocol) (*client.Conn, error) {
 		c, err := broker.Connect(ctx, p, session)
 		first = cmp.Or(first, c)
 		return c, err

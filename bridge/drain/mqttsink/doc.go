@@ -70,6 +70,19 @@
 //     broker, and all records wait.
 //   - After [PoisonFailures] such failures over at least [PoisonTime], the record counts as rejected.
 //
+// # Refused topics
+//
+// A wrong rule or ACL makes a broker refuse thousands of records, which can't each take that long. So [refusals]
+// remembers the topics that have failed, and probes prefer the others. Once one record has been rejected in this way:
+//
+//   - A record on a topic that the broker has never accepted is rejected at the topic's second failure, if the broker
+//     has accepted another record since the first. The topic's next records are rejected at their first failure.
+//     Both need a broker that has accepted a record within [PoisonTime].
+//   - After several rejections in a row, a bridge gives up the topic, and drops its messages without sending them. It
+//     tries one now and then. The upstream's records are always tried.
+//
+// No topic is judged by its resemblance to another, because an ACL may allow any of them.
+//
 // # Throughput and rate limits
 //
 // The number of messages in flight grows until the link is saturated, up to the broker's Receive Maximum and

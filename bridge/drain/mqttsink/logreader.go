@@ -130,8 +130,8 @@ func (r *logReader) run(ctx context.Context) {
 		if err != nil && before.Offset < r.log.HighWatermark() {
 			r.setFailure(err)
 		}
-		if c.ctx.Err() != nil {
-			backoff.Reset() // the sink has its own
+		if c.ctx.Err() != nil || p.skipsBackoff { // the sink has its own for a closed connection
+			backoff.Reset()
 		}
 		_ = backoff.Sleep(ctx)
 	}
@@ -305,6 +305,9 @@ func (r *logReader) packetFor(ctx context.Context, c *conn, rec *batch.Record, f
 	f.topic = topic
 	if p == nil {
 		return nil, errNoRemoteTopic
+	}
+	if r.bridge.sink.refusals.isHopeless(topic, len(p.Payload), p.QoS > 0) {
+		return nil, errTopicRefused
 	}
 	var hasWaited bool
 	f.paced, hasWaited = r.bridge.reserve(ctx, c, p)

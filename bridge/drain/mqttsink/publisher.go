@@ -30,6 +30,8 @@ type publisher struct {
 	partition metadata.PartitionID
 	held      int64 // offset of the first record held back since Publish was called, or -1
 
+	skipsBackoff bool // set by skipBackoff
+
 	// mayBeOvertaken is set if another flow may have sent newer records to the same topics.
 	mayBeOvertaken bool
 	reader         *logReader // nil except in a bridge
@@ -89,16 +91,23 @@ func (p *publisher) send(ctx context.Context, r *queuedRecord, f *inflightMsg) (
 	}
 	if publish == nil {
 		f.mode = omitted
+		if unsendable != nil && p.held >= 0 { // it must not end the search for a probe
+			f.mode = held
+		}
 		f.result <- unsendable
 		return nil
 	}
+	f.payloadBytes = len(publish.Payload)
 	var cause error
 	switch {
 	case p.held >= 0 && publish.QoS == 0: // it can't serve as a probe
 		f.mode = held
 		cause = errWithdrawn
 	case p.held >= 0:
-		f.mode, cause = s.suspects.modeAfterHeld(p.log, p.held, r.Offset)
+		hasFailed, _ := s.refusals.lastResult(f.topic)
+		f.mode, cause = s.suspects.modeAfterHeld(p.log, p.held, r.Offset, hasFailed)
+	case s.refusals.isDoubted(f.topic):
+		f.mode = doubted
 	default:
 		f.mode, cause = s.suspects.mode(p.log, r.Offset)
 	}
@@ -107,11 +116,12 @@ func (p *publisher) send(ctx context.Context, r *queuedRecord, f *inflightMsg) (
 		if p.held < 0 {
 			p.held = r.Offset
 		}
+		f.paced.Cancel()
 		f.result <- cause
 		return nil
 	case delayed:
 		c.flush()
-		if err := retry.Sleep(ctx, s.timing.suspect); err != nil {
+		if err := p.letOthersSend(ctx); err != nil {
 			return err
 		}
 	}
@@ -124,8 +134,8 @@ func (p *publisher) send(ctx context.Context, r *queuedRecord, f *inflightMsg) (
 	if f.credit, err = c.window.acquire(ctx, size, r.Isolate || f.mode != pipelined); err != nil {
 		return err
 	}
-	if f.mode == delayed { // once all flows have paused, another failure can't be due to a rate limit
-		if err := retry.Sleep(ctx, s.throttle.pause); err != nil {
+	if pause := s.pauseBefore(f); pause > 0 {
+		if err := retry.Sleep(ctx, pause); err != nil {
 			c.window.release(f.credit)
 			return err
 		}
@@ -133,6 +143,30 @@ func (p *publisher) send(ctx context.Context, r *queuedRecord, f *inflightMsg) (
 	publish.Retain = p.shouldRetain(r, f)
 	c.publish(publish, f)
 	return nil
+}
+
+// letOthersSend waits before a suspect is resent. It only returns an error if ctx is canceled.
+func (p *publisher) letOthersSend(ctx context.Context) error {
+	s := p.conn.sink
+	if p.reader != nil { // a few waiting partitions would keep all others from reading
+		<-s.bridge.reading
+		defer func() { s.bridge.reading <- struct{}{} }()
+	}
+	return retry.Sleep(ctx, s.suspects.delay(p.log, s.timing.suspect))
+}
+
+// pauseBefore returns how long all flows have to pause before a record is sent, so that its failure can't be due to a rate
+// limit.
+func (s *Sink) pauseBefore(f *inflightMsg) time.Duration {
+	switch f.mode {
+	case delayed:
+		return s.throttle.pause
+	case doubted:
+		if _, rejected := s.refusals.lastResult(f.topic); rejected < 2 { // a single one may have been due to its payload
+			return s.throttle.pause - s.refusals.sinceAccepted()
+		}
+	}
+	return 0
 }
 
 // handleResponses waits for the responses in record order, and reports to q which records have arrived or were
@@ -162,12 +196,16 @@ func (p *publisher) handleResponses(q outbox, flights <-chan *inflightMsg, stop 
 			}
 			if f.mode != omitted && f.mode != unacknowledged {
 				suspects.arrived(p.log, f.offset, first == nil)
+				p.conn.sink.refusals.accept(f.topic)
 			}
 			if first == nil { // otherwise it is resent after the failed one
 				q.Arrived(f.offset + 1)
 			}
 		case first != nil:
 			last = f
+			if f.mode == probe {
+				p.noteFailedProbe(f, first.offset, err)
+			}
 		case rejected != nil && rejected.isPermanent():
 			q.Rejected(f.offset, &drain.Error{Reason: rejected.name(), RecordSpecific: true, Err: f.describe(err)})
 		default:
@@ -187,6 +225,27 @@ func (p *publisher) handleResponses(q outbox, flights <-chan *inflightMsg, stop 
 		q.Rejected(first.offset, rejected)
 	}
 	return err
+}
+
+// noteFailedProbe learns from the failure of probe f, which was sent while the record at heldOffset was held back.
+func (p *publisher) noteFailedProbe(f *inflightMsg, heldOffset int64, failure error) {
+	s := p.conn.sink
+	if rejected, ok := errors.AsType[*rejection](failure); ok && rejected.isPermanent() {
+		return // that needs no proof
+	}
+	if _, kind, exact := p.interpret(f, failure); exact && kind != temporary && s.refusals.fail(f.topic) {
+		s.suspects.probeAgain(p.log, heldOffset)
+		p.skipBackoff()
+	}
+}
+
+// skipBackoff lets the next attempt follow at once, because the failure was that of a record rather than of the broker.
+func (p *publisher) skipBackoff() {
+	p.skipsBackoff = true
+	if s := p.conn.sink; p.conn.ctx.Err() != nil {
+		s.isReplacing.Store(true)
+		s.RetryNow()
+	}
 }
 
 // countResend updates the counters for a record that will be resent because it or an earlier record failed.
@@ -209,7 +268,7 @@ func (p *publisher) countResend(f *inflightMsg, result error, failedTopics map[s
 // broker will ever accept record f, and updates the suspects. last is the offset of the last record that
 // failed.
 func (p *publisher) classify(f *inflightMsg, last int64, failure error) error {
-	suspects := &p.conn.sink.suspects
+	s := p.conn.sink
 	reason, kind, exact := p.interpret(f, failure)
 	// A broken link or a rate limit can hit any record. Sending a later one first as a probe would reorder them needlessly.
 	mayBeUnrelated := kind == ambiguous && f.mode == pipelined
@@ -224,12 +283,33 @@ func (p *publisher) classify(f *inflightMsg, last int64, failure error) error {
 	case kind == temporary:
 		return failure
 	case !exact || mayBeUnrelated:
-		suspects.add(p.log, f.offset, last, kind == permanent)
+		isCertain := kind == permanent || s.refusals.areKnown()
+		s.suspects.add(p.log, f.offset, last, isCertain)
+		if isCertain {
+			p.skipBackoff()
+		}
 		return failure
-	case kind == permanent:
-		return &drain.Error{Reason: reason, RecordSpecific: true, Err: failure}
 	}
-	return suspects.addFailure(p.log, f.offset, reason, failure)
+
+	if isNews := s.refusals.fail(f.topic); isNews || s.refusals.sinceAccepted() < PoisonTime {
+		p.skipBackoff()
+	}
+	switch {
+	case kind == permanent:
+		failure = &drain.Error{Reason: reason, RecordSpecific: true, Err: failure}
+	case f.mode == doubted:
+		failure = &drain.Error{Kind: drain.Rejected, Reason: reason, Err: fmt.Errorf("%w; its topic has failed before, while the broker accepted others", failure)}
+	default:
+		failure = s.suspects.addFailure(p.log, f.offset, reason, failure)
+		_, isRejected := errors.AsType[*drain.Error](failure)
+		// If the broker accepts nothing, a rejection after PoisonTimeout says nothing about the topic.
+		if !isRejected || s.refusals.sinceAccepted() >= PoisonTimeout {
+			return failure
+		}
+	}
+	s.refusals.reject(f.topic, f.payloadBytes)
+	p.skipBackoff()
+	return failure
 }
 
 // interpret returns the name and meaning of a failure. exact is true if the failure is known to be about f

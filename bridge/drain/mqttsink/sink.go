@@ -89,7 +89,10 @@ type Sink struct {
 	retain       retainSupport
 	uplink       drain.UplinkState[*conn]
 	suspects     suspects
+	refusals     refusals
 	throttle     throttle
+	isReplacing  atomic.Bool          // a record has ended the last connection, rather than a restart of the broker
+	protocol     client.Protocol      // of the last connection; owned by Run
 	latest       atomic.Pointer[conn] // nil while there is no connection
 	isV311       atomic.Bool          // as of the last connection
 	repeated     atomic.Int64         // see drain.Uplink
@@ -187,7 +190,7 @@ func (s *Sink) RetryNow() { s.uplink.RetryNow() }
 func (s *Sink) connect(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	c, err := s.dial(ctx)
+	c, err := s.redial(ctx)
 	if err != nil {
 		return fmt.Errorf("connecting to %s: %w", s.broker.Address, err)
 	}

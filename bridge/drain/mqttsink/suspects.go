@@ -31,8 +31,9 @@ const (
 type suspects struct {
 	minTime time.Duration // PoisonTime, or less in tests
 
-	mu  sync.Mutex
-	all []*suspect // oldest first
+	mu      sync.Mutex
+	all     []*suspect           // oldest first
+	blocked metadata.PartitionID // the last flow in which the broker has accepted a record behind a failed one
 }
 
 // suspect is a range of records that were in flight when a connection closed. One of them may be the cause.
@@ -52,6 +53,8 @@ type suspect struct {
 	held         bool  // this record is held back while a later one is sent as a probe
 	probed       int64 // offset of the last probe
 	probedBefore int64 // value of probed the last time that this record was held
+	// seeksOtherTopic makes the next probe the first record whose topic has not failed. Thousands may be refused like this one.
+	seeksOtherTopic bool
 }
 
 // sendMode determines how a record is sent.
@@ -61,6 +64,7 @@ const (
 	pipelined      sendMode = iota // with other records in flight
 	isolated                       // with no other record in flight
 	delayed                        // on its own, after suspectDelay
+	doubted                        // on its own, and rejected if it fails; see refusals.isDoubted
 	held                           // held back until after a probe
 	probe                          // on its own, ahead of the held record, to see whether the broker accepts any record
 	omitted                        // not sent; see publisher.message
@@ -94,6 +98,9 @@ func (s *suspects) mode(p metadata.PartitionID, offset int64) (m sendMode, cause
 	case u.othersAccepted || u.held:
 		u.held = false
 		return delayed, nil
+	case u.seeksOtherTopic:
+		u.held = true
+		return held, u.cause
 	default:
 		if u.probed == u.probedBefore { // every later record has already served as a probe, so start over with the first
 			u.probed = offset
@@ -105,18 +112,39 @@ func (s *suspects) mode(p metadata.PartitionID, offset int64) (m sendMode, cause
 }
 
 // modeAfterHeld returns how to send the record at offset while the record at first is held back. The record is
-// sent as a probe unless it has already served as one.
-func (s *suspects) modeAfterHeld(p metadata.PartitionID, first, offset int64) (m sendMode, cause error) {
+// sent as a probe unless it has already served as one. hasFailed tells whether another one on its topic has failed.
+func (s *suspects) modeAfterHeld(p metadata.PartitionID, first, offset int64, hasFailed bool) (m sendMode, cause error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch u := s.find(p, first); {
-	case u == nil:
+	case u == nil, u.seeksOtherTopic && !hasFailed:
 		return probe, nil
-	case offset <= u.probed:
+	case u.seeksOtherTopic, offset <= u.probed:
 		return held, u.cause
 	default:
 		u.probed = offset
 		return probe, nil
+	}
+}
+
+// delay returns how long a flow waits before it resends a suspect, given the usual time. Each failure interrupts the
+// others, so one flow goes first until it has its proof: the one that is known to hold up good records.
+func (s *suspects) delay(p metadata.PartitionID, usual time.Duration) time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.blocked == p || s.blocked == (metadata.PartitionID{}) {
+		return usual
+	}
+	return 2 * usual
+}
+
+// probeAgain makes another probe follow at once, on another topic, while the record at offset stays held back.
+func (s *suspects) probeAgain(p metadata.PartitionID, offset int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if u := s.find(p, offset); u != nil {
+		u.held = false
+		u.seeksOtherTopic = true
 	}
 }
 
@@ -125,6 +153,9 @@ func (s *suspects) modeAfterHeld(p metadata.PartitionID, first, offset int64) (m
 func (s *suspects) arrived(p metadata.PartitionID, offset int64, inOrder bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if !inOrder {
+		s.blocked = p
+	}
 	for _, u := range s.all {
 		u.othersAccepted = true
 		if inOrder && u.contains(p, offset) {
@@ -177,6 +208,8 @@ func (s *suspects) addFailure(p metadata.PartitionID, offset int64, reason strin
 	}
 	if u.othersAccepted {
 		u.failures++
+	} else { // the broker may refuse certain topics, or certain payloads on the only topic
+		u.seeksOtherTopic = !u.seeksOtherTopic
 	}
 	u.cause = cause
 	u.othersAccepted = false

@@ -94,35 +94,35 @@ func TestSuspects(t *testing.T) {
 }
 
 // After each failure of the suspect, a later record is sent first as a probe. Each probe uses a different
-// record, until the broker accepts one.
+// record, until the broker accepts one. While it accepts none, every other probe is on a topic that has not failed.
 func TestProbe(t *testing.T) {
 	var s suspects
-	expect := func(offsets int64, want ...sendMode) {
+	const otherTopic = 9
+	expect := func(want ...sendMode) {
 		t.Helper()
 		got, _ := s.mode(partition, 5)
-		for i := range offsets {
+		for i := range int64(len(want)) {
 			if i > 0 {
-				got, _ = s.modeAfterHeld(partition, 5, 5+i)
+				got, _ = s.modeAfterHeld(partition, 5, 5+i, 5+i != otherTopic)
 			}
 			if got != want[i] {
 				t.Errorf("offset %d: got mode %d, want %d", 5+i, got, want[i])
 			}
 		}
 	}
-	cause := errors.New("no reason")
-	s.addFailure(partition, 5, "REASON", cause)
-	expect(2, held, probe)
-	expect(1, delayed)
-	s.addFailure(partition, 5, "REASON", cause)
-	expect(3, held, held, probe)
+	failThenExpect := func(want ...sendMode) {
+		t.Helper()
+		s.addFailure(partition, 5, "REASON", errors.New("no reason"))
+		expect(want...)
+		expect(delayed)
+	}
+	failThenExpect(held, probe)
+	failThenExpect(held, held, held, held, probe)
+	failThenExpect(held, held, probe)
 	s.arrived(partition, 7, false)
-	expect(1, delayed)
-	s.addFailure(partition, 5, "REASON", cause)
-	expect(3, held, held, held) // no further record is available
-	expect(1, delayed)
-	s.addFailure(partition, 5, "REASON", cause)
-	expect(2, held, probe)
-	expect(1, delayed)
+	failThenExpect(held, held, held) // no further record is available
+	failThenExpect(held, held, held)
+	failThenExpect(held, probe)
 	s.arrived(partition, 5, true)
-	expect(1, pipelined)
+	expect(pipelined)
 }

@@ -1,0 +1,179 @@
+package mqttsink
+
+import (
+	"hash/maphash"
+	"maps"
+	"math"
+	"sync"
+	"time"
+)
+
+const (
+	// A bridge gives up a topic once the broker has rejected this many of its records in a row. If it has accepted the
+	// topic before, the payloads may be at fault, so that takes more.
+	giveUpNewTopic, giveUpAcceptedTopic = 3, 50
+	// A topic that was given up is tried again after retryTopic. Each try costs a connection, so they are also retryAny apart.
+	retryTopic, retryAny = time.Minute, 30 * time.Second
+	// maxFailedTopics bounds refusals.failed, to about 1 MB.
+	maxFailedTopics = 1 << 14
+	// acceptedBits is the size of refusals.accepted.
+	acceptedBits = 1 << 16
+)
+
+// refusals remembers how the broker has treated each topic. Proving that one record is at fault takes over
+// [PoisonTime], and with this knowledge the others take less. See "Refused topics" in the package documentation.
+type refusals struct {
+	mu         sync.Mutex
+	isProven   bool                      // the broker has rejected a record by failing it
+	accepted   [acceptedBits / 64]uint64 // a bit for each topicHash; a collision only makes a verdict slower
+	acceptedAt time.Time                 // when the broker last accepted a record
+	failed     map[topicHash]*failedTopic
+	rejectedAt time.Time // when it last rejected one
+}
+
+// topicHash stands for a topic, which can be 64 KiB long.
+type topicHash uint64
+
+var topicSeed = maphash.MakeSeed()
+
+func hashTopic(topic string) topicHash { return topicHash(maphash.String(topicSeed, topic)) }
+
+// bit returns the position of the topic in refusals.accepted.
+func (h topicHash) bit() (word int, mask uint64) { return int(h % acceptedBits / 64), 1 << (h % 64) }
+
+// failedTopic is a topic on which a record has failed on its own, and none has been accepted since.
+type failedTopic struct {
+	at          time.Time // of the first failure, or of the last rejection
+	rejected    int       // number of records
+	minBytes    int       // size of the smallest of them
+	wasAccepted bool      // before the first failure
+}
+
+func (t *failedTopic) isGivenUp() bool {
+	if t.wasAccepted {
+		return t.rejected >= giveUpAcceptedTopic
+	}
+	return t.rejected >= giveUpNewTopic
+}
+
+// hasAccepted reports whether the broker has accepted a record on the topic. The caller must hold r.mu.
+func (r *refusals) hasAccepted(h topicHash) bool {
+	word, mask := h.bit()
+	return r.accepted[word]&mask != 0
+}
+
+// accept records that the broker has accepted a record.
+func (r *refusals) accept(topic string) {
+	h := hashTopic(topic)
+	word, mask := h.bit()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.accepted[word] |= mask
+	r.acceptedAt = time.Now()
+	switch t := r.failed[h]; {
+	case t == nil:
+	case t.isGivenUp(): // the broker's rules have changed
+		r.failed = nil
+	case t.rejected == 0: // the broker has had a problem, which may explain the other failures too
+		maps.DeleteFunc(r.failed, func(_ topicHash, t *failedTopic) bool { return t.rejected == 0 })
+	default:
+		delete(r.failed, h)
+	}
+}
+
+// fail records that a record has failed on its own. It reports whether that is news about its topic.
+func (r *refusals) fail(topic string) bool {
+	h := hashTopic(topic)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.failed[h] != nil {
+		return false
+	}
+	if len(r.failed) == maxFailedTopics { // these topics may never be used again
+		maps.DeleteFunc(r.failed, func(_ topicHash, t *failedTopic) bool { return t.rejected > 0 })
+	}
+	if len(r.failed) == maxFailedTopics {
+		return false
+	}
+	if r.failed == nil {
+		r.failed = map[topicHash]*failedTopic{}
+	}
+	r.failed[h] = &failedTopic{at: time.Now(), minBytes: math.MaxInt, wasAccepted: r.hasAccepted(h)}
+	return true
+}
+
+// reject records that a record of the given size, which was passed to fail, is proven to be at fault.
+func (r *refusals) reject(topic string, bytes int) {
+	h := hashTopic(topic)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.isProven = true
+	r.rejectedAt = time.Now()
+	if r.hasAccepted(h) { // the broker's rules may have changed, for other topics too
+		clear(r.accepted[:])
+	}
+	if t := r.failed[h]; t != nil {
+		t.at = r.rejectedAt
+		t.rejected++
+		t.minBytes = min(t.minBytes, bytes)
+	}
+}
+
+// areKnown reports whether the broker is known to reject records by failing them.
+func (r *refusals) areKnown() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.isProven
+}
+
+// lastResult reports whether the last record on a topic has failed on its own, and how many in a row were rejected.
+func (r *refusals) lastResult(topic string) (hasFailed bool, rejected int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if t := r.failed[hashTopic(topic)]; t != nil {
+		return true, t.rejected
+	}
+	return false, 0
+}
+
+// isDoubted reports whether one more failure proves that a record on the topic is at fault.
+func (r *refusals) isDoubted(topic string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.isProven {
+		return false
+	}
+	h := hashTopic(topic)
+	brokerWorks := time.Since(r.acceptedAt) < PoisonTime
+	switch t := r.failed[h]; {
+	case t == nil:
+		return false
+	case t.rejected > 0:
+		return brokerWorks || t.isGivenUp()
+	default:
+		return brokerWorks && r.acceptedAt.After(t.at) && !r.hasAccepted(h)
+	}
+}
+
+// sinceAccepted returns the time since the broker last accepted a record.
+func (r *refusals) sinceAccepted() time.Duration {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return time.Since(r.acceptedAt)
+}
+
+// isHopeless reports whether a message of the given size is not worth a connection. A smaller one than those that were
+// rejected always is, because the broker may have a size limit. mayRetry is false for a message that gets no response.
+func (r *refusals) isHopeless(topic string, bytes int, mayRetry bool) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.isProven {
+		return false
+	}
+	t := r.failed[hashTopic(topic)]
+	if t == nil || !t.isGivenUp() || bytes < t.minBytes {
+		return false
+	}
+	isDue := time.Since(t.at) >= retryTopic && time.Since(r.rejectedAt) >= retryAny
+	return !isDue || !mayRetry
+}
