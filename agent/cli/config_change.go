@@ -127,12 +127,13 @@ func previewChange(c *cobra.Command, change *configpush.Change) (restarts bool, 
 	}
 	restarts = len(preview.Restarting) > 0
 	if restarts {
-		text += p.yellow(reconnectNotice) + human.Printable(describeRestarts(&preview)) + "\n"
+		text += p.yellow(reconnectNotice) + "\n"
+		text += "    " + strings.Join(wrap(human.Printable(describeRestarts(&preview)), screenWidth-4), "\n    ") + "\n"
 	}
 	return restarts, printf(c, "%s", text)
 }
 
-const reconnectNotice = "Devices will be disconnected, and have to reconnect: "
+const reconnectNotice = "Devices will be disconnected, and have to reconnect:"
 
 func describeRestarts(p *configpush.Preview) string {
 	verb := "restarts"

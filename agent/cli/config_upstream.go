@@ -67,7 +67,7 @@ func (f *viaUpstreamFlags) send(c *cobra.Command, gateway *gatewayFlags, req *si
 		return err
 	}
 	if !req.IsLive() {
-		writeLine(c.OutOrStdout(), "%sthe gateways restart one at a time, unless only live options change.", reconnectNotice)
+		writeLine(c.OutOrStdout(), "%s the gateways restart one at a time, unless only live options change.", reconnectNotice)
 	}
 	if err := submit(c.Context(), upstream, command, f.delivery.wait > 0); err != nil {
 		return err
