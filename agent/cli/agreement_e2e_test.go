@@ -225,7 +225,7 @@ func (a *agreementSite) withoutShell(i int, problems any) any {
 	text, err := json.Marshal(problems)
 	await.NoError(a, err)
 	data := filepath.Join(a.gateways[i].dir, "cistern-data")
-	return a.decode(strings.NewReplacer(" --data "+data, "", fmt.Sprintf(" (on g%d)", i), "").Replace(string(text)))
+	return a.decode(strings.NewReplacer(" --data "+data, "", fmt.Sprintf(" (on g%d)", i), "", fmt.Sprintf(" (run on g%d)", i), "").Replace(string(text)))
 }
 
 // compare returns a difference between two views of gateway i, or "". Gateway other is asked, too.

@@ -60,7 +60,7 @@ func TestSuggestedCheckReachesTheAffectedGateway(t *testing.T) {
 	for flags, want := range map[string]string{
 		"--gateway g1 --key-file k":  "cistern check --gateway 10.0.0.2:7611 --key-file k",
 		"--gateway g2 --node g1":     "cistern check --gateway 10.0.0.2:7611",
-		"--data /var/lib/my-gateway": "(on g2): sudo cistern check",
+		"--data /var/lib/my-gateway": "(run on g2): sudo cistern check",
 	} {
 		c := newStatus()
 		await.NoError(t, c.ParseFlags(strings.Fields(flags)))

@@ -53,7 +53,7 @@ func (v *View) AdaptCommands(s Shell) {
 		}
 		var place string
 		if p.Command, place = s.adapt(p.Command, v.Gateway, p); place != "" {
-			p.Hint = strings.TrimSuffix(p.Hint, ":") + " (" + place + "):"
+			p.Hint = strings.TrimSuffix(p.Hint, ":") + " (run " + place + "):"
 		}
 	}
 }

@@ -18,17 +18,17 @@ func TestAdaptCommands(t *testing.T) {
 		want                    [len(shells)]string
 	}{
 		{"Do:", "cistern dismiss", "g2", [...]string{
-			"Do: cistern dismiss", "Do (on g1): sudo cistern dismiss", "Do (at the site): cistern dismiss"}},
+			"Do: cistern dismiss", "Do (run on g1): sudo cistern dismiss", "Do (run at the site): cistern dismiss"}},
 		{"Do:", "cistern check", "g2", [...]string{
-			"Do: cistern check --gateway g2", "Do (on g2): sudo cistern check", "Do (on g2): sudo cistern check"}},
+			"Do: cistern check --gateway g2", "Do (run on g2): sudo cistern check", "Do (run on g2): sudo cistern check"}},
 		{"Do:", "cistern check", "g2 g1", [...]string{
-			"Do: cistern check", "Do (on g1): sudo cistern check", "Do (on each affected gateway): sudo cistern check"}},
+			"Do: cistern check", "Do (run on g1): sudo cistern check", "Do (run on each affected gateway): sudo cistern check"}},
 		{"Do:", "cistern user add x", "g1", [...]string{
-			"Do: cistern user add x", "Do (on your workstation): cistern user add x", "Do (at the site): cistern user add x"}},
+			"Do: cistern user add x", "Do (run on your workstation): cistern user add x", "Do (run at the site): cistern user add x"}},
 		{"Do:", "cistern verify", "g1", [...]string{
 			"Do: cistern verify", "Do: sudo cistern verify", "Do: cistern verify"}},
 		{"Do:", "sudo reboot", "g2", [...]string{
-			"Do (on g2): sudo reboot", "Do (on g2): sudo reboot", "Do (on g2): sudo reboot"}},
+			"Do (run on g2): sudo reboot", "Do (run on g2): sudo reboot", "Do (run on g2): sudo reboot"}},
 		{"`cistern devices`, `cistern site`", "", "g1", [...]string{
 			"`cistern devices`, `cistern site`", "`sudo cistern devices` (on g1), `sudo cistern site`", "`cistern devices` (at the site), `cistern site`"}},
 		{"`cistern site remove` on it", "", "g1", [...]string{

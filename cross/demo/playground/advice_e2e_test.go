@@ -138,7 +138,7 @@ func TestSuggestedCommands(t *testing.T) {
 			await.True(t, func() bool {
 				out, _ := term.run(t, "cistern status"+term.flags)
 				suggested = regexp.MustCompile(`(?s)UPLINK_DOWN.*?:\n +\$ ([^\n]+)`).FindStringSubmatch(out)
-				return suggested != nil && !strings.Contains(suggested[0], "(on ")
+				return suggested != nil && !strings.Contains(suggested[0], "(run ")
 			}, "UPLINK_DOWN with a command for the %s", term.name)
 			if out, _ := term.run(t, suggested[1]); !strings.Contains(out, "FAILED") || !strings.Contains(out, p.uplink.Address()) {
 				t.Errorf("%s: %s: got\n%s\nwant a failure at the proxy", term.name, suggested[1], out)
@@ -146,7 +146,7 @@ func TestSuggestedCommands(t *testing.T) {
 		}
 		var problem fleet.Problem
 		await.True(t, func() bool { return findInWebUI(t, p.web, api.UplinkDown, &problem) }, "UPLINK_DOWN in the web UI")
-		if out, _ := local.run(t, problem.Command); !strings.Contains(out, "FAILED") || !strings.HasSuffix(problem.Hint, "(on gateway-1):") {
+		if out, _ := local.run(t, problem.Command); !strings.Contains(out, "FAILED") || !strings.HasSuffix(problem.Hint, "(run on gateway-1):") {
 			t.Errorf("the web UI says %s %s: got\n%s\nwant a place, and a failed step", problem.Hint, problem.Command, out)
 		}
 	})

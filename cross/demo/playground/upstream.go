@@ -12,9 +12,8 @@ import (
 	"sync"
 
 	"github.com/pelletier/go-toml/v2"
-	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/agent/config"
 	"cistern/bridge/drain/kafkasink"
@@ -76,17 +75,9 @@ func (p *playground) startStandIn(dir string) (*upstream, error) {
 // createTopic creates a topic that is limited by size and not by age, as an operator should. With either of the
 // defaults, that of Kafka or that of the gateways, the status would rightly have a note.
 func createTopic(ctx context.Context, client *kgo.Client, name string) error {
-	request := kmsg.NewPtrCreateTopicsRequest()
-	request.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: name, NumPartitions: partitions, ReplicationFactor: 1,
-		Configs: []kmsg.CreateTopicsRequestTopicConfig{
-			{Name: "retention.ms", Value: new("-1")},
-			{Name: "retention.bytes", Value: new(strconv.Itoa(standInRetention))},
-		}}}
-	response, err := request.RequestWith(ctx, client)
-	if err != nil {
-		return err
-	}
-	return kerr.ErrorForCode(response.Topics[0].ErrorCode)
+	configs := map[string]*string{"retention.ms": new("-1"), "retention.bytes": new(strconv.Itoa(standInRetention))}
+	_, err := kadm.NewClient(client).CreateTopic(ctx, partitions, 1, configs, name)
+	return err
 }
 
 // arrivals describes the records in the stand-in.

@@ -32,11 +32,22 @@ func (tb *tab) shoot(name string) {
 	if *imageDir == "" {
 		return
 	}
+	eval[int](tb, showAsPackaged)
 	for _, scheme := range []string{"dark", "light"} {
 		tb.shootAt("health/"+name+"-phone-"+scheme, scheme, 390, 844)
 		tb.shootAt("health/"+name+"-desktop-"+scheme, scheme, 1280, 800)
 	}
 }
+
+// showAsPackaged makes the suggested commands read as they do with the Debian package, without the test's temporary paths.
+const showAsPackaged = `{
+	const shorten = () => document.querySelectorAll('[data-field=command]').forEach(e => {
+		const [, args] = e.textContent.match(/^\/\S+\/cistern (.*) --config \S+$/) ?? []
+		if (args) e.textContent = 'sudo cistern ' + args
+	})
+	shorten()
+	new MutationObserver(shorten).observe(document.body, {subtree: true, childList: true, characterData: true})
+}; 0`
 
 func (tb *tab) shootAt(name, scheme string, width, height int64) {
 	tb.show(scheme, width, height)
