@@ -294,21 +294,18 @@ func (p *publisher) classify(f *inflightMsg, last int64, failure error) error {
 	if isNews := s.refusals.fail(f.topic); isNews || s.refusals.sinceAccepted() < PoisonTime {
 		p.skipBackoff()
 	}
-	switch {
-	case kind == permanent:
+	if kind == permanent {
 		failure = &drain.Error{Reason: reason, RecordSpecific: true, Err: failure}
-	case f.mode == doubted:
-		failure = &drain.Error{Kind: drain.Rejected, Reason: reason, Err: fmt.Errorf("%w; its topic has failed before, while the broker accepted others", failure)}
-	default:
-		failure = s.suspects.addFailure(p.log, f.offset, reason, failure)
-		_, isRejected := errors.AsType[*drain.Error](failure)
-		// If the broker accepts nothing, a rejection after PoisonTimeout says nothing about the topic.
-		if !isRejected || s.refusals.sinceAccepted() >= PoisonTimeout {
-			return failure
-		}
+	} else {
+		failure = s.suspects.addFailure(p.log, f.offset, f.mode == doubted, reason, failure)
 	}
-	s.refusals.reject(f.topic, f.payloadBytes)
-	p.skipBackoff()
+	_, isRejected := errors.AsType[*drain.Error](failure)
+	// If the broker accepts nothing, a rejection after PoisonTimeout says nothing about the topic.
+	isTimeout := kind != permanent && f.mode != doubted && s.refusals.sinceAccepted() >= PoisonTimeout
+	if isRejected && !isTimeout {
+		s.refusals.reject(f.topic, f.payloadBytes)
+		p.skipBackoff()
+	}
 	return failure
 }
 

@@ -24,11 +24,10 @@ const (
 // [PoisonTime], and with this knowledge the others take less. See "Refused topics" in the package documentation.
 type refusals struct {
 	mu         sync.Mutex
-	isProven   bool                      // the broker has rejected a record by failing it
 	accepted   [acceptedBits / 64]uint64 // a bit for each topicHash; a collision only makes a verdict slower
 	acceptedAt time.Time                 // when the broker last accepted a record
 	failed     map[topicHash]*failedTopic
-	rejectedAt time.Time // when it last rejected one
+	rejectedAt time.Time // when it last rejected one by failing it; zero if it never has
 }
 
 // topicHash stands for a topic, which can be 64 KiB long.
@@ -107,7 +106,6 @@ func (r *refusals) reject(topic string, bytes int) {
 	h := hashTopic(topic)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.isProven = true
 	r.rejectedAt = time.Now()
 	if r.hasAccepted(h) { // the broker's rules may have changed, for other topics too
 		clear(r.accepted[:])
@@ -123,7 +121,7 @@ func (r *refusals) reject(topic string, bytes int) {
 func (r *refusals) areKnown() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.isProven
+	return !r.rejectedAt.IsZero()
 }
 
 // lastResult reports whether the last record on a topic has failed on its own, and how many in a row were rejected.
@@ -140,7 +138,7 @@ func (r *refusals) lastResult(topic string) (hasFailed bool, rejected int) {
 func (r *refusals) isDoubted(topic string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.isProven {
+	if r.rejectedAt.IsZero() {
 		return false
 	}
 	h := hashTopic(topic)
@@ -167,9 +165,6 @@ func (r *refusals) sinceAccepted() time.Duration {
 func (r *refusals) isHopeless(topic string, bytes int, mayRetry bool) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.isProven {
-		return false
-	}
 	t := r.failed[hashTopic(topic)]
 	if t == nil || !t.isGivenUp() || bytes < t.minBytes {
 		return false

@@ -280,6 +280,27 @@ func TestReplacedConnectionsAreCheap(t *testing.T) {
 	})
 }
 
+// Each attempt at an ignored message takes half a minute. A verdict still holds when the drain then resends the record by itself.
+func TestIgnoredMessagesInSeveralPartitions(t *testing.T) {
+	for run := range 50 { // the order of the attempts is random
+		withHub(t, fmt.Sprint(run), "close", func(h *hub) {
+			h.reply = func(p *packet.Publish) reply {
+				if string(p.Topic) == "bad" {
+					return reply{}
+				}
+				return puback(p, packet.Success)
+			}
+			for range 2 {
+				l := h.addLog(1)
+				l.Key = func(o int64) []byte { return []byte([]string{"bad", "events/x"}[min(o, 1)]) }
+				l.Fill(h.t, 1, 10)
+			}
+			h.start()
+			h.drainWithin(30 * time.Minute)
+		})
+	}
+}
+
 // The upstream's records are all tried, and the refused ones go to the dead-letter queue.
 func TestUpstreamRefusesTopics(t *testing.T) {
 	withHub(t, "close", "close", func(h *hub) {

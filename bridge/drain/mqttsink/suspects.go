@@ -198,8 +198,8 @@ func (s *suspects) addLocked(p metadata.PartitionID, first, last int64, certain 
 
 // addFailure counts a failure of a record that was sent on its own, where cause does not reveal whether the
 // broker will ever accept the record. It returns cause, or a *drain.Error of kind drain.Rejected once the
-// record is proven to be at fault.
-func (s *suspects) addFailure(p metadata.PartitionID, offset int64, reason string, cause error) error {
+// record is proven to be at fault. One failure is enough if isDoubted is set.
+func (s *suspects) addFailure(p metadata.PartitionID, offset int64, isDoubted bool, reason string, cause error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	u := s.addLocked(p, offset, offset, true)
@@ -215,11 +215,15 @@ func (s *suspects) addFailure(p metadata.PartitionID, offset int64, reason strin
 	u.othersAccepted = false
 	over := time.Since(u.since)
 	failedRepeatedly := u.failures >= PoisonFailures && over >= s.minTime
-	if failedRepeatedly || over >= PoisonTimeout {
+	if isDoubted || failedRepeatedly || over >= PoisonTimeout {
 		u.proven = true
 	}
 	if !u.proven {
 		return cause
 	}
-	return &drain.Error{Kind: drain.Rejected, Reason: reason, Err: fmt.Errorf("%w; it failed each time it was sent, for %s", cause, over.Round(time.Second))}
+	proof := fmt.Sprintf("it failed each time it was sent, for %s", over.Round(time.Second))
+	if u.failures < PoisonFailures && over < PoisonTimeout {
+		proof = "its topic keeps failing, while the broker accepts others"
+	}
+	return &drain.Error{Kind: drain.Rejected, Reason: reason, Err: fmt.Errorf("%w; %s", cause, proof)}
 }

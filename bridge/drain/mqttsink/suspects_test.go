@@ -22,7 +22,7 @@ func TestRejectedAfterFailures(t *testing.T) {
 		s := suspects{minTime: PoisonTime}
 		addFailure := func(offset int64) bool {
 			time.Sleep(10 * time.Second)
-			_, rejected := errors.AsType[*drain.Error](s.addFailure(partition, offset, "REASON", errors.New("no reason")))
+			_, rejected := errors.AsType[*drain.Error](s.addFailure(partition, offset, false, "REASON", errors.New("no reason")))
 			return rejected
 		}
 		rejectedAfter := func(offset int64, between func()) time.Duration {
@@ -112,7 +112,7 @@ func TestProbe(t *testing.T) {
 	}
 	failThenExpect := func(want ...sendMode) {
 		t.Helper()
-		s.addFailure(partition, 5, "REASON", errors.New("no reason"))
+		s.addFailure(partition, 5, false, "REASON", errors.New("no reason"))
 		expect(want...)
 		expect(delayed)
 	}
