@@ -26,26 +26,26 @@ const (
 	minPauses          = 3           // before a client can be silent
 	latePauses         = 3           // a client is silent after this many times its longest pause
 	syncsPerActivity   = 12          // exchanges for each one that is only due to messages; a minute in a small site
+	keepDisplacedFor   = time.Minute // see Roster.displace
 )
 
 // Publish records a message. Calls for one connection must not be concurrent, which lets it skip the lock for
 // most messages of a busy client.
 func (r *Roster) Publish(e *Entry, topic []byte) {
 	now := r.now()
-	isKnown := slices.ContainsFunc(e.Topics[:e.ownTopics], func(t string) bool { return t == string(topic) })
-	fits := e.ownTopics < status.MaxDeviceTopics && len(topic) <= maxTopicBytes
-	changesTopics := !isKnown && (fits || !e.MoreTopics)
 	isDue := !e.hasPublished || now-e.noted >= publishedPrecision
-	if !changesTopics && !isDue {
+	if !isDue && !e.changesTopics(topic) { // until its first message, inherit may change the topics
 		return
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if changesTopics || !e.hasPublished {
+	changesTopics := e.changesTopics(topic)
+	learnsRhythm := isDue && e.Pauses == minPauses-1
+	if changesTopics || learnsRhythm || !e.hasPublished {
 		r.version.Changes++
 	}
 	switch {
-	case changesTopics && fits:
+	case changesTopics && e.fits(topic):
 		e.addTopic(string(topic))
 	case changesTopics:
 		e.MoreTopics = true
@@ -62,6 +62,16 @@ func (r *Roster) Publish(e *Entry, topic []byte) {
 	e.Published = now
 	e.PublishedStale = false
 	r.hasNewActivity = true
+}
+
+// changesTopics reports whether a message changes Topics or MoreTopics.
+func (e *Entry) changesTopics(topic []byte) bool {
+	isKnown := slices.ContainsFunc(e.Topics[:e.ownTopics], func(t string) bool { return t == string(topic) })
+	return !isKnown && (e.fits(topic) || !e.MoreTopics)
+}
+
+func (e *Entry) fits(topic []byte) bool {
+	return e.ownTopics < status.MaxDeviceTopics && len(topic) <= maxTopicBytes
 }
 
 // addTopic lists a topic that is new to this connection. Those of earlier connections make room for it.
@@ -86,6 +96,32 @@ func (r *Roster) shareActivity(now time.Duration) {
 	if r.hasNewActivity && now-r.activityShared >= syncsPerActivity*r.syncInterval() {
 		r.hasNewActivity = false
 		r.activityShared = now
+		r.version.Changes++
+	}
+}
+
+// displace keeps an entry for a while after it was dropped or replaced. A client can connect to a gateway that has not heard of
+// it yet, as in a rolling restart, and would otherwise lose its Activity. r.mu must be held.
+func (r *Roster) displace(e *Entry) {
+	if e.Published == 0 || e.Forgotten {
+		return
+	}
+	if r.displaced[e.key()] == nil {
+		r.version.Changes++
+	}
+	r.displaced[e.key()] = e
+	r.displacedAt = r.now()
+}
+
+// inherit copies the Activity of another entry, unless the roster knows of a message from that client. r.mu must be held.
+func (r *Roster) inherit(other *Entry) {
+	e := r.entries[other.key()]
+	if e == nil || e.Published != 0 || other.Published == 0 || other.Forgotten {
+		return
+	}
+	e.Activity = other.Activity
+	e.PublishedStale = true
+	if e.Gateway == r.gateway {
 		r.version.Changes++
 	}
 }

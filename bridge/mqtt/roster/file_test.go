@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"testing"
@@ -265,4 +266,44 @@ func TestFaultyFile(t *testing.T) {
 		s.boot("a")
 		s.wantMissing("boiler")
 	})
+}
+
+// A device that only pings is found again after each restart in turn, wherever it reconnects and whoever has heard of it by then.
+func TestRollingRestartKeepsActivity(t *testing.T) {
+	for seed := range uint64(40) {
+		withFiles(t, fmt.Sprint(seed), threeNodes, func(s *savingSite) {
+			random := rand.New(rand.NewPCG(seed, 0))
+			at := "a"
+			e := sensor(s.a, "boiler")
+			for range minPauses {
+				s.pass(step)
+				s.a.Publish(e, []byte("boiler"))
+			}
+			s.pass(step)
+			for i := range 3 * len(threeNodes) {
+				name := threeNodes[i%len(threeNodes)]
+				if name == at {
+					s.rosters[at].Disconnect(e, lost)
+				}
+				s.stop(name)
+				s.boot(name)
+				for _, other := range threeNodes {
+					if r := s.rosters[name]; other != name && random.IntN(2) == 0 {
+						r.Merge(other, Version{}, s.rosters[other].Snapshot(Version{}))
+					}
+				}
+				if name == at {
+					at = threeNodes[random.IntN(len(threeNodes))]
+					e = s.rosters[at].Connect(e.Client)
+				}
+				if random.IntN(2) == 0 {
+					s.pass(step)
+				}
+			}
+			s.pass(5 * time.Minute)
+			if !e.isSilent(s.rosters[at].now()) || len(e.Topics) != 1 {
+				s.t.Errorf("got %+v, want a silent device with its topic", e.Activity)
+			}
+		})
+	}
 }

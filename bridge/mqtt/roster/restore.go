@@ -1,9 +1,6 @@
 package roster
 
-import (
-	"maps"
-	"time"
-)
+import "time"
 
 // saved is the content of a File.
 type saved struct {
@@ -90,7 +87,10 @@ func (r *Roster) dropRestored() {
 	}
 	r.origin = nil
 	r.version.Changes++
-	maps.DeleteFunc(r.entries, func(_ key, e *Entry) bool {
-		return e.Restored && !e.Forgotten // the others may not have saved that yet
-	})
+	for k, e := range r.entries {
+		if e.Restored && !e.Forgotten { // the others may not have saved that yet
+			r.displace(e)
+			delete(r.entries, k)
+		}
+	}
 }

@@ -24,6 +24,9 @@ type Roster struct {
 	traffic traffic
 	origin  *origin // nil unless the roster continues from this gateway's own File
 
+	displaced   map[key]*Entry // see displace
+	displacedAt time.Duration  // when the last one was added
+
 	// Snapshots would never be the same twice if each message changed the version: see shareActivity.
 	hasNewActivity bool
 	activityShared time.Duration
@@ -31,7 +34,8 @@ type Roster struct {
 
 // New returns an empty roster for the named gateway.
 func New(gateway string) *Roster {
-	return &Roster{gateway: gateway, start: time.Now(), entries: map[key]*Entry{}, peers: map[string]*peer{}, version: Version{Run: rand.Uint32(), Changes: 1}}
+	return &Roster{gateway: gateway, start: time.Now(), entries: map[key]*Entry{}, peers: map[string]*peer{}, displaced: map[key]*Entry{},
+		version: Version{Run: rand.Uint32(), Changes: 1}}
 }
 
 func (r *Roster) now() time.Duration { return time.Since(r.start) }
@@ -74,6 +78,9 @@ func (r *Roster) Poll(received int64) {
 	maps.DeleteFunc(r.entries, func(_ key, e *Entry) bool { return e.isExpired(now) })
 	r.excuseReplaced(now)
 	r.shareActivity(now)
+	if now-r.displacedAt > keepDisplacedFor {
+		clear(r.displaced)
+	}
 	r.trim(now, newcomers)
 	r.trim(now, established)
 	r.traffic.poll(now, received, r.hasPublisher(now))

@@ -20,6 +20,8 @@ type Snapshot struct {
 	// Entries are the clients that are connected to the sender, and the offline clients of the whole site. They
 	// are omitted if the receiver already has this Version.
 	Entries []Entry `json:"entries,omitempty"`
+	// Displaced are former entries, of which only the Activity counts.
+	Displaced []Entry `json:"displaced,omitempty"`
 }
 
 // peer is the last snapshot from another gateway.
@@ -68,6 +70,9 @@ func (r *Roster) Snapshot(known Version) Snapshot {
 			s.Entries = append(s.Entries, *e)
 		}
 	}
+	for _, e := range r.displaced {
+		s.Displaced = append(s.Displaced, *e)
+	}
 	return s
 }
 
@@ -105,9 +110,17 @@ func (r *Roster) Merge(gateway string, known Version, s Snapshot) {
 	}
 	for k, e := range r.entries {
 		if e.Connected && e.Gateway == gateway && !connected[k] { // it has moved on, or was not worth remembering
+			r.displace(e)
 			delete(r.entries, k)
 			r.version.Changes++
 		}
+	}
+	for _, e := range s.Displaced {
+		e.shift(now - s.Now)
+		r.inherit(&e)
+	}
+	for _, e := range r.displaced {
+		r.inherit(e)
 	}
 	r.trim(now, newcomers)
 }
@@ -137,9 +150,14 @@ func (r *Roster) mergeEntry(sender string, isSenior bool, theirs *Entry) {
 	default:
 		take = theirs.Seen > ours.Seen
 	}
-	if take && (isSenior || !theirs.Restored) { // see dropRestored
-		r.entries[theirs.key()] = theirs
+	if !take || (theirs.Restored && !isSenior) { // see dropRestored
+		r.inherit(theirs)
+		return
 	}
+	if ours != nil && theirs.Published == 0 {
+		r.displace(ours)
+	}
+	r.entries[theirs.key()] = theirs
 }
 
 // SetRunning tells the roster which other gateways may still be running. The clients of all others are offline.
