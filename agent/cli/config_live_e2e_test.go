@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -242,6 +243,18 @@ func TestLiveOptionsInASite(t *testing.T) {
 	}
 	b.mustRespond(device.Publish("plant/temp", 1, false, "21"))
 
+	// An edit of the local config does not slip into the site with another change of its stream.
+	for _, g := range []*realGateway{a, b} {
+		g.write("cistern.toml", strings.Replace(g.content("cistern.toml"), "drain = false\n", "drain = false\nretention_bytes = '64MiB'\n", 1))
+	}
+	a.run("config set stream.mqtt.retention=2s")
+	await.True(t, func() bool { // only the gateway that has altered the stream says so at once
+		return slices.ContainsFunc([]*realGateway{a, b}, func(g *realGateway) bool {
+			d, err := g.status()
+			return err == nil && len(d.Site.ConfigDiffs) > 0
+		})
+	}, "the site to keep its retention_bytes")
+
 	b.write("cistern.toml", "mqtt.max_keep_alive = '1h'\n"+b.content("cistern.toml"))
-	a.run("config set uplink.linger=6s --force").wantStdout("reconnect: b restarts, to apply mqtt.max_keep_alive")
+	a.run("config set uplink.linger=6s --force").wantStdout("reconnect:\\s+b restarts, to apply mqtt.max_keep_alive")
 }

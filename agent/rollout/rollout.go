@@ -71,7 +71,7 @@ type Site interface {
 	Registration() (metadata.NodeID, uint64)
 	CheckMajority() error
 	CheckStream(metadata.StreamConfig) error
-	ApplyStreams(ctx context.Context, names []string) (changed []string, err error)
+	ApplyStreams(ctx context.Context, options map[string][]string) (changed []string, err error)
 }
 
 // state is a gateway's state during a rollout.

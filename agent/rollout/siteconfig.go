@@ -60,7 +60,7 @@ type SiteConfig struct {
 	started     time.Time                            // start of the rollout in this process, on the monotonic clock
 	settle      time.Duration                        // 0 if the rollout needed no restart
 	checked     *configdata.Document                 // the last document that passed check
-	altered     []string                             // streams whose new config the site may not have applied yet
+	altered     map[string][]string // options that the site may not have applied yet, by stream
 	committedAt time.Time                            // when altered was set
 	altering    atomic.Bool                          // whether altered is non-empty
 	outcomes    atomic.Pointer[[]configdata.Outcome] // see recordOutcomes
@@ -279,7 +279,7 @@ func (s *SiteConfig) followRollout(ctx context.Context, site *configdata.Site, s
 	missing := s.missing()
 	switch {
 	case site.IsCommitted(candidate) && missing == "":
-		s.altered = slices.Concat(slices.Collect(maps.Keys(siteconfig.Streams(state.Current))), slices.Collect(maps.Keys(siteconfig.Streams(candidate))))
+		s.altered = streamOptions(state.Current, candidate)
 		s.committedAt = time.Now()
 		s.altering.Store(true)
 		s.gateway.Logger.Info("the site config is committed", "revision", candidate.Revision)
@@ -294,6 +294,17 @@ func (s *SiteConfig) followRollout(ctx context.Context, site *configdata.Site, s
 		return s.rollBack(ctx, candidate, fmt.Sprintf("it did not work within %s: %s", human.Age(candidate.Timeout), missing))
 	}
 	return s.rollBack(ctx, candidate, "no operator committed the change within "+human.Age(candidate.Timeout))
+}
+
+// streamOptions returns the names of the options that any of the documents sets, by stream. A document may be nil.
+func streamOptions(documents ...*configdata.Document) map[string][]string {
+	all := map[string][]string{}
+	for _, d := range documents {
+		for stream, options := range siteconfig.Streams(d) {
+			all[stream] = slices.AppendSeq(all[stream], maps.Keys(options))
+		}
+	}
+	return all
 }
 
 // rollBack rolls back to the previous site config.

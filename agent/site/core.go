@@ -128,16 +128,22 @@ func (c *Core) configDiffs() []string {
 	return names
 }
 
-// applyStreams implements [ReplicatedSite.ApplyStreams], with the given way to change the metadata.
-func (c *Core) applyStreams(ctx context.Context, names []string, submit func(context.Context, metadata.Change) (metadata.Result, error)) (changed []string, err error) {
+// applyStreams implements [ReplicatedSite.ApplyStreams], with the given way to change the metadata. choose returns a
+// stream's new options, given this gateway's and the site's.
+func (c *Core) applyStreams(ctx context.Context, choose func(own, was metadata.StreamConfig) metadata.StreamConfig,
+	submit func(context.Context, metadata.Change) (metadata.Result, error)) (changed []string, err error) {
 	for _, name := range c.configDiffs() {
 		own, isOwn := c.cfg.Live().Stream(name)
-		if !isOwn || !slices.Contains(names, name) {
+		stream := c.Image().Streams[name]
+		if !isOwn || stream == nil {
 			continue
 		}
-		was, _ := c.Stream(name)
-		own.Partitions = was.Partitions // the partition count never changes
-		if _, err := submit(ctx, alterStream(own)); err != nil {
+		own.Partitions = stream.Config.Partitions // the partition count never changes
+		next := choose(own.Replacing(stream.Config), stream.Config)
+		if next == stream.Config {
+			continue
+		}
+		if _, err := submit(ctx, alterStream(next)); err != nil {
 			return changed, fmt.Errorf("stream %q: %w", name, err)
 		}
 		changed = append(changed, name)

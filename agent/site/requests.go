@@ -63,16 +63,46 @@ func alterStream(c metadata.StreamConfig) metadata.Change {
 	return metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: true}}
 }
 
-// ApplyStreams applies this gateway's options for the named streams to the site, and returns the names of the
-// streams that changed. It stops at the first error from [ReplicatedSite.Submit], which is metadata.ErrNotAllowed if the
-// site rejects the options.
-func (s *ReplicatedSite) ApplyStreams(ctx context.Context, names []string) (changed []string, err error) {
-	return s.applyStreams(ctx, names, s.Submit)
+// ApplyStreams applies this gateway's config for some streams to the site, and returns the names of the streams that changed.
+// options names those streams, each with the options that the site config has changed or sets.
+//
+// It stops at the first error from [ReplicatedSite.Submit], which is metadata.ErrNotAllowed if the site rejects the options.
+func (s *ReplicatedSite) ApplyStreams(ctx context.Context, options map[string][]string) (changed []string, err error) {
+	return s.applyStreams(ctx, func(own, was metadata.StreamConfig) metadata.StreamConfig {
+		if named, isAltered := options[was.Name]; isAltered {
+			return shortenOnly(named, own, was)
+		}
+		return was
+	}, s.Submit)
+}
+
+// shortenOnly returns own, but only the named options may keep records for less time than was does. The others come from
+// this gateway's local config, and an operator who changes something else has not seen them.
+func shortenOnly(options []string, own, was metadata.StreamConfig) metadata.StreamConfig {
+	next := own.WithLongerRetention(was)
+	for _, option := range options {
+		switch option {
+		case "retention":
+			next.RetentionTime = own.RetentionTime
+		case "retention_bytes":
+			next.RetentionBytes = own.RetentionBytes
+		case "drop_undrained":
+			next.DropUndrained = own.DropUndrained
+		case "when_full":
+			next.WhenFull = own.WhenFull
+		}
+	}
+	return next
 }
 
 // ReloadStreams applies the live options of the streams after a reload. A longer retention holds here at once. A shorter one needs
 // ApplyStreams: see [Core.EffectiveConfig]. Errors come from the store.
-func (s *ReplicatedSite) ReloadStreams(context.Context) error { return s.Replicas.Reapply() }
+func (s *ReplicatedSite) ReloadStreams(context.Context) error {
+	if streams := s.configDiffs(); len(streams) > 0 && !s.mayRollBack() {
+		s.log.Warn("the site keeps its own options for these streams; change them with `cistern config set`", "streams", streams)
+	}
+	return s.Replicas.Reapply()
+}
 
 // CheckStream returns an error if the site would reject c as the new options of a stream.
 func (s *ReplicatedSite) CheckStream(c metadata.StreamConfig) error {

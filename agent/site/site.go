@@ -91,7 +91,7 @@ type Membership interface {
 	Propose(context.Context, metadata.Change) (metadata.Result, error)
 	CheckStream(metadata.StreamConfig) error
 	ReloadStreams(context.Context) error
-	ApplyStreams(ctx context.Context, names []string) (changed []string, err error)
+	ApplyStreams(ctx context.Context, options map[string][]string) (changed []string, err error)
 	Submit(context.Context, metadata.Change) (metadata.Result, error)
 	DismissLosses(context.Context) error
 

@@ -127,8 +127,8 @@ func (s standaloneSite) ReloadStreams(ctx context.Context) error {
 	return errors.Join(err, s.Replicas.Reapply()) // ApplyStreams has nothing to do after a rollback
 }
 
-func (s standaloneSite) ApplyStreams(ctx context.Context, _ []string) ([]string, error) {
-	return s.applyStreams(ctx, s.configDiffs(), s.propose)
+func (s standaloneSite) ApplyStreams(ctx context.Context, _ map[string][]string) ([]string, error) {
+	return s.applyStreams(ctx, func(own, _ metadata.StreamConfig) metadata.StreamConfig { return own }, s.propose)
 }
 
 func (standaloneSite) CheckMajority() error                    { return nil }

@@ -200,7 +200,7 @@ func (p *push) show(site *configdata.Site) error {
 // DescribeReport describes a gateway's state during a rollout, as a phrase that follows the gateway's name.
 func DescribeReport(r configdata.Report) string {
 	text := map[configdata.Phase]string{
-		configdata.Ready: "can use revision %d", configdata.Starting: "starts with revision %d",
+		configdata.Ready: "can use revision %d", configdata.Starting: "switches to revision %d",
 		configdata.Running: "runs revision %d", configdata.Rejected: "does not use revision %d",
 	}[r.Phase]
 	if r.Revision == 0 {
