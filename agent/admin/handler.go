@@ -207,13 +207,17 @@ func (s *Server) tail(w http.ResponseWriter, r *http.Request) {
 		s.Audit.Flush(ctx)
 	}
 	writeRecord, writeError := startTail(w, r)
+	timeout := api.WriteTimeout
+	if !q.Follow && q.Viewer == nil {
+		timeout = exportPause
+	}
 	control := http.NewResponseController(w)
 	_ = control.Flush() // so that the client gets the header before the first record
 	err = s.Gatherer.Tail(ctx, q, func(rec *api.TailRecord) error {
 		if hidesDevices(r) {
 			rec.Headers = slices.DeleteFunc(rec.Headers, func(h api.TailHeader) bool { return record.NamesDevice(h.Key) })
 		}
-		if err := extendWriteDeadline(ctx, w); err != nil {
+		if err := extendWriteDeadline(ctx, w, timeout); err != nil {
 			return err
 		}
 		if err := writeRecord(rec); err != nil {
@@ -221,12 +225,12 @@ func (s *Server) tail(w http.ResponseWriter, r *http.Request) {
 		}
 		return control.Flush()
 	})
-	_ = extendWriteDeadline(ctx, w) // the last record may have been written long ago
+	_ = extendWriteDeadline(ctx, w, timeout) // the last record may have been written long ago
 	switch err := orEvicted(ctx, err); {
 	case err == nil:
 	case !errors.Is(err, context.Canceled):
 		_ = writeError(err)
-	case q.HasEnd():
+	case !q.Follow:
 		_ = writeError(api.ErrTailCutShort)
 	}
 }
@@ -307,6 +311,7 @@ func parseTailQuery(v url.Values) (api.TailQuery, error) {
 			return q, fault.Invalid.Errorf("bad query: follow is %q; must be true or false", f)
 		}
 	}
+	q.Follow = q.Follow && q.Until.IsZero()
 	return q, nil
 }
 

@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"cistern/agent/api"
 	"cistern/gossip/base/fault"
 	"cistern/gossip/base/quota"
 )
@@ -48,12 +47,15 @@ func orEvicted(ctx context.Context, err error) error {
 	return err
 }
 
-// extendWriteDeadline allows WriteTimeout for the next write, unless ctx has ended.
-func extendWriteDeadline(ctx context.Context, w http.ResponseWriter) error {
+// exportPause is how long an operator's export waits for its reader, which may be a pager. See tailLimit for stalled ones.
+const exportPause = time.Hour
+
+// extendWriteDeadline allows timeout for the next write, unless ctx has ended.
+func extendWriteDeadline(ctx context.Context, w http.ResponseWriter, timeout time.Duration) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	return http.NewResponseController(w).SetWriteDeadline(time.Now().Add(api.WriteTimeout))
+	return http.NewResponseController(w).SetWriteDeadline(time.Now().Add(timeout))
 }
 
 // tailLimit limits a group of clients to maxTails. A tail can last for hours, so a further one does not wait:

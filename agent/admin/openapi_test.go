@@ -101,7 +101,7 @@ var handwritten = map[string]operation{
 			{"stream", stringType, "One stream instead of all. Internal streams are only included by name, and never on the TCP address."},
 			{"from", object{"type": "string", "enum": []string{"beginning", "end"}, "default": "end"}, "`beginning` starts at the oldest stored record."},
 			{"since", timeType, "Starts with the stored records that have this timestamp or a later one."},
-			{"until", timeType, "Omits the records with a later timestamp, and follows only until then."},
+			{"until", timeType, "Omits the records with a later timestamp, and implies `follow=false`."},
 			{"last", countType, "Starts with this many of the newest stored records."},
 			{"limit", countType, "Stops after this many records; 0 for no limit."},
 			{"follow", object{"type": "boolean", "default": true}, "Whether to wait for new records at the end."},

@@ -203,7 +203,7 @@ func TestTailCutShort(t *testing.T) {
 	<-g.tails
 	ended := make(chan error)
 	go func() {
-		ended <- client.Tail(t.Context(), api.TailQuery{Follow: true, Until: time.Now()}, func(*api.TailRecord) error { return nil })
+		ended <- client.Tail(t.Context(), api.TailQuery{Until: time.Now()}, func(*api.TailRecord) error { return nil })
 	}()
 	<-g.tails
 	stop()

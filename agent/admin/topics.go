@@ -46,7 +46,7 @@ func (s *Server) topicQuery(clients audience, run func(context.Context, url.Valu
 		}
 		defer lease.Release()
 		result, err := run(ctx, r.URL.Query(), viewerOf(r))
-		_ = extendWriteDeadline(ctx, w)
+		_ = extendWriteDeadline(ctx, w, api.WriteTimeout)
 		w.Header().Set("Cache-Control", "no-store")
 		webui.Respond(w, r, result, orEvicted(ctx, err))
 	}

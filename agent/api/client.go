@@ -165,11 +165,11 @@ func escapeControls(text []byte) []byte {
 // maxLineBytes limits one line of a tail. Escaped JSON can be six times as long as the record.
 const maxLineBytes = 7 * metadata.MaxLargeBatchBytes
 
-// ErrTailCutShort means that a tail with an end (see [TailQuery.HasEnd]) has not reached it.
+// ErrTailCutShort means that a tail that does not follow has not reached its last record.
 var ErrTailCutShort = fault.Unavailable.Errorf("the gateway stopped or the connection broke before the last record; try again")
 
 // Tail calls show for each record that matches q. It returns nil at the end of the records or at q.Limit, and if the
-// gateway stops a tail that has no end. Otherwise it returns the first error from show, the error with which the gateway
+// gateway stops a tail that follows. Otherwise it returns the first error from show, the error with which the gateway
 // ended the tail, ErrTailCutShort, or one of the errors listed at [Client].
 func (c *Client) Tail(ctx context.Context, q TailQuery, show func(*TailRecord) error) error {
 	body, err := c.Get(ctx, "/api/v1/tail?"+q.encode())
@@ -201,7 +201,7 @@ func (c *Client) Tail(ctx context.Context, q TailQuery, show func(*TailRecord) e
 	if ctx.Err() != nil || !errors.Is(lines.Err(), io.ErrUnexpectedEOF) {
 		return cmp.Or(ctx.Err(), lines.Err())
 	}
-	if q.HasEnd() {
+	if !q.Follow {
 		return ErrTailCutShort
 	}
 	return nil

@@ -14,7 +14,7 @@ type TailQuery struct {
 	Stream    string    // "" for all streams except internal ones
 	Beginning bool      // start at the oldest stored record
 	Since     time.Time // if not zero, omit the stored records with an earlier timestamp, and start with the others
-	Until     time.Time // if not zero, omit the records with a later timestamp, and follow only until then
+	Until     time.Time // if not zero, omit the records with a later timestamp; Follow is then ignored
 	Last      int64     // if not 0, start with this many of the newest stored records
 	Limit     int64     // stop after this many records; 0 for no limit
 	Follow    bool      // wait for new records at the end
@@ -23,9 +23,6 @@ type TailQuery struct {
 	// only the topics that it may read, at a limited speed.
 	Viewer Viewer
 }
-
-// HasEnd reports whether the tail ends by itself once it has all of its records. Any other end is then an error.
-func (q TailQuery) HasEnd() bool { return !q.Follow || !q.Until.IsZero() }
 
 // Viewer decides which topics a user of the web UI may read.
 type Viewer interface {

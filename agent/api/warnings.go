@@ -168,7 +168,7 @@ var Definitions = []Definition{
 		"Restore the uplink, free up space on the file system, or raise max_bytes in [storage]. Don't remove the disk: it holds the backlog.", ""},
 		Area: AreaDisk, Effect: EffectRejects, One: "the disk of %s is full"},
 	{Warning: Warning{SiteNoQuorum, Failing, "the site has no quorum",
-		"Bring the missing gateways back, or repair the network between them. Only if they are permanently gone, run `cistern site remove NAME...` on a remaining gateway.", ""},
+		"Bring the missing gateways back, or repair the network between them. Only if they are permanently gone, follow docs/guides/replace.md.", ""},
 		Area: AreaSite, Causes: []Code{GatewayDown, GatewayStopped, LinkFaulty, StoreFailed}, One: "%s has no quorum"},
 	{Warning: Warning{PartitionLeaderless, Failing, "a partition has no leader",
 		"Bring the missing gateway or disk back: it may have records that no other has. Only if it is permanently gone, run `cistern partitions elect --unclean`.", ""},

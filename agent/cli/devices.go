@@ -109,6 +109,8 @@ func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
 		sent := ageOrDash(d.Published, list.Time)
 		if d.Connected && d.Messages == 0 && d.Published.IsZero() {
 			sent = "never"
+		} else if d.PublishedStale {
+			sent = "≤" + sent
 		}
 		name := orDash(human.Printable(d.Client))
 		cells := []string{name, deviceState(&d), orDash(cmp.Or(d.Gateway, d.LastGateway)), orDash(d.Address), sent, rate, qosText(d.QoS)}
@@ -192,6 +194,8 @@ func showDevice(b *strings.Builder, d *api.Device, now time.Time) {
 	case d.Connected:
 		field("last packet", when(d.Seen))
 		field("connected since", when(d.Since))
+	case d.PublishedStale:
+		field("offline since", when(d.Seen)+", or later")
 	case !d.Seen.IsZero():
 		field("offline since", when(d.Seen))
 	}

@@ -32,8 +32,8 @@ MQTT topic filter. Without it all records are printed.
 By default it starts with the next new record. -n starts with the last N that
 match, --since with those since a time, and --from beginning with the oldest.
 With none of these, --until starts with the oldest, and --follow=false prints
-the last 10. With either, tail ends by itself, and fails if records may be
-missing. TIME is an age such as 10m or 2d, or a local time such as
+the last 10. With either, tail ends at the last stored record, and fails if
+any may be missing. TIME is an age such as 10m or 2d, or a local time such as
 "2026-03-01 14:00". It is compared with the records' timestamps, which come from
 the gateways' clocks.
 
@@ -122,7 +122,7 @@ func checkTail(q *api.TailQuery, from, since, until string) error {
 		if q.Until, ok = parseTime(until, time.Now()); !ok {
 			return usageError(timeHint, "--until is %q, which is not a time", until)
 		}
-		q.Follow = q.Follow && q.Until.After(time.Now()) // even if the gateway's clock is behind
+		q.Follow = false
 	}
 	switch {
 	case until != "" && q.Until.Before(q.Since):
@@ -150,7 +150,7 @@ func runTail(ctx context.Context, client *api.Client, q api.TailQuery, show tail
 	switch {
 	case ctx.Err() == nil:
 		return err
-	case q.HasEnd():
+	case !q.Follow:
 		return errors.New("interrupted before the last record")
 	}
 	return nil // Ctrl-C is the normal way to stop following

@@ -6129,7 +6129,7 @@ paths:
           schema:
             format: date-time
             type: string
-        - description: Omits the records with a later timestamp, and follows only until then.
+        - description: Omits the records with a later timestamp, and implies `follow=false`.
           in: query
           name: until
           schema:

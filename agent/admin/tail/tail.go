@@ -105,7 +105,7 @@ var errLimitReached = errors.New("enough")
 const pollInterval = time.Second
 
 // Tail emits the records that q selects. In a site it covers all partitions, including those without a local
-// replica. A tail with an end emits all that it can read, and then fails if records may be missing.
+// replica. Without q.Follow it emits all that it can read, and then fails if records may be missing.
 func (s *Source) Tail(ctx context.Context, q api.TailQuery, emit Emit) error {
 	read := s.tailStreams
 	remaining := q.Limit
@@ -132,7 +132,6 @@ func (s *Source) Tail(ctx context.Context, q api.TailQuery, emit Emit) error {
 // all of them first.
 func (s *Source) tailDLQ(ctx context.Context, q api.TailQuery, emit Emit) error {
 	q.Beginning = q.Beginning || q.Last > 0 || !q.Since.IsZero()
-	q.Follow = !q.HasEnd() // it does not wait for q.Until
 	skip := -q.Last
 	if q.Last > 0 {
 		stored := q
@@ -223,8 +222,7 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 	for _, l := range t.logs {
 		t.follow(ctx, l)
 	}
-	// A record is committed a moment after its timestamp.
-	for poll := time.Tick(pollInterval); !isAfter(time.Now().Add(-pollInterval), q.Until); {
+	for poll := time.Tick(pollInterval); ; {
 		if err := t.pass(ctx); err != nil {
 			return err
 		}
@@ -237,15 +235,9 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 		}
 		t.meter.Restart()
 	}
-	_, unavailable = s.Stored(ctx, q.Stream) // refreshes the high watermarks
-	s.addLogs(ctx, t, &q, began)
-	for _, l := range t.logs {
-		l.End = l.Log.HighWatermark()
-	}
-	return t.finish(ctx, unavailable)
 }
 
-// finish makes the last pass. It reports missing records even if the tail has reached its limit.
+// finish makes the only pass of a tail that does not follow. It reports missing records even if the tail has reached its limit.
 func (t *tail) finish(ctx context.Context, unavailable error) error {
 	err := t.pass(ctx)
 	if err != nil && !errors.Is(err, errLimitReached) {

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"cistern/agent/api"
@@ -41,7 +40,6 @@ func TestUntil(t *testing.T) {
 		want []int64
 	}{
 		"from the beginning": {api.TailQuery{Beginning: true}, []int64{1, 2, 3, 5}},
-		"following":          {api.TailQuery{Beginning: true, Follow: true}, []int64{1, 2, 3, 5}},
 		"since":              {api.TailQuery{Since: time.Unix(2*3600, 0)}, []int64{2, 3, 5}},
 		"the last two":       {api.TailQuery{Last: 2}, []int64{3, 5}},
 	} {
@@ -55,21 +53,7 @@ func TestUntil(t *testing.T) {
 	}
 }
 
-// A tail ends at a time in the future, although no later record arrives.
-func TestFollowUntil(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		log := &siteLog{}
-		until := time.Now().Add(time.Minute)
-		time.AfterFunc(time.Minute+pollInterval/2, func() { log.Append(logtest.Record(until.UnixMilli(), "a", "")) })
-		got := 0
-		err := sourceOf(t, log).Tail(t.Context(), api.TailQuery{Filter: "#", Until: until, Follow: true}, func(*api.TailRecord) error { got++; return nil })
-		if late := time.Since(until); err != nil || got != 1 || late > 2*pollInterval {
-			t.Errorf("got %d records and %v, %s after the end; want the record that was being committed then", got, err, late)
-		}
-	})
-}
-
-// A tail with an end emits the records around a gap, and then fails.
+// A tail that does not follow emits the records around a gap, and then fails.
 func TestGapIsAnError(t *testing.T) {
 	for name, test := range map[string]struct {
 		afterFirst func(*siteLog)

@@ -48,7 +48,7 @@ function show({time, devices, total, unreachable}, wanted) {
       gateway: d.gateway ?? d.last_gateway ?? '-',
       user: d.user ?? '-',
       address: d.address ?? '-',
-      published: d.published ? `${age(d.published, time)} ago` : d.connected && !d.messages ? 'never' : '-',
+      published: d.published ? `${d.published_stale ? '≤ ' : ''}${age(d.published, time)} ago` : d.connected && !d.messages ? 'never' : '-',
       rate: d.connected ? human.rate(d.rate) : '-',
       qos: d.qos?.join(', ') ?? '-',
     })
