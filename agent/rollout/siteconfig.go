@@ -60,7 +60,7 @@ type SiteConfig struct {
 	started     time.Time                            // start of the rollout in this process, on the monotonic clock
 	settle      time.Duration                        // 0 if the rollout needed no restart
 	checked     *configdata.Document                 // the last document that passed check
-	altered     map[string][]string // options that the site may not have applied yet, by stream
+	altered     map[string][]string                  // options that the site may not have applied yet, by stream
 	committedAt time.Time                            // when altered was set
 	altering    atomic.Bool                          // whether altered is non-empty
 	outcomes    atomic.Pointer[[]configdata.Outcome] // see recordOutcomes

@@ -61,6 +61,7 @@ type Bridge struct {
 	toRemote, toLocal topicmap.Mapper
 	reading           chan struct{} // semaphore; see maxReading
 	losses            *loglimit.Logger
+	qos0              qos0Checks
 	restoring         bool      // a connection closed during restoreRetained; used by one connection at a time
 	restoredAll       time.Time // when that last included the unchanged messages
 
@@ -260,13 +261,21 @@ func (b *Bridge) Status() status.BridgeOutbound {
 	return s
 }
 
+// refusalsAt returns what is known about the messages that are sent with a QoS.
+func (b *Bridge) refusalsAt(qos byte) *refusals {
+	if qos == 0 {
+		return &b.qos0.topics
+	}
+	return &b.sink.refusals
+}
+
 // errNoRemoteTopic is the error for a message whose rule gives it a topic that it can't have on the broker.
 var errNoRemoteTopic = &rejection{Rejection: client.Rejection{Packet: packet.TypePuback, Reason: packet.TopicNameInvalid},
 	local: "the topic is invalid or reserved on the broker"}
 
 // errTopicRefused is the error for a message whose topic the bridge has given up.
 var errTopicRefused = &rejection{Rejection: client.Rejection{Packet: packet.TypePuback, Reason: packet.NotAuthorized},
-	local: "not sent, because the broker keeps refusing this topic: correct the bridge's topics, or the broker's ACL"}
+	local: "it was not sent, because the broker keeps refusing this topic", localName: "TOPIC_GIVEN_UP"}
 
 // packetFor returns a message the way a bridge publishes it, with the device's properties and none of Cistern's. m
 // must match an outbound rule. The result is nil if topic, its name on the broker, can't be used.
@@ -345,9 +354,11 @@ func (b *Bridge) publishRetained(c *conn) {
 	hasQoS0 := false
 	for m := range b.restorable(withUnchanged) {
 		p, topic := b.packetFor(c, m)
-		_, rejections := b.sink.refusals.lastResult(topic)
-		if p == nil || rejections > 0 || int64(p.Size(c.version)) > c.maxSize {
+		if p == nil || int64(p.Size(c.version)) > c.maxSize {
 			continue // this was reported for its record
+		}
+		if _, rejections := b.refusalsAt(p.QoS).lastResult(topic); rejections > 0 {
+			continue // so was this
 		}
 		p.Retain = mayRetain
 		hasQoS0 = hasQoS0 || p.QoS == 0
@@ -365,7 +376,7 @@ func (b *Bridge) publishRetained(c *conn) {
 	close(flights)
 	wg.Wait()
 	if hasQoS0 {
-		c.awaitRead()
+		_ = c.awaitRead() // restoreRetained notices a closed connection
 	}
 	if rejected != nil {
 		b.sink.cfg.Logger.Warn("the broker rejected retained messages that the bridge resent after connecting", "last", rejected)

@@ -71,6 +71,7 @@ type conn struct {
 	bytes            int                     // total size of the messages in flight
 	lastID           uint16                  // most recently used packet identifier
 	sent             int64                   // number of messages sent
+	afterQoS0        int64                   // a response to a message with this number or a higher one shows that the broker has read all at QoS 0
 	highestResponded int64                   // highest number of any message that has a response
 	progress         time.Time               // when the last response arrived, or when a message was sent with none in flight
 	received         time.Time               // when the last packet from the broker arrived
@@ -131,8 +132,16 @@ func (c *conn) publish(p *packet.Publish, f *inflightMsg) {
 	c.writing.Lock()
 	defer c.writing.Unlock()
 	if p.QoS == 0 {
+		if f.mode != checked {
+			c.mu.Lock()
+			c.afterQoS0 = c.sent + 1
+			c.mu.Unlock()
+		}
 		c.write(p.AppendTo(nil, c.version))
 		c.write(nil)
+		if f.mode == checked { // the publisher determines its result
+			return
+		}
 		f.mode = unacknowledged
 		f.result <- nil
 		return
@@ -255,15 +264,29 @@ func (c *conn) handle(h packet.Header, body []byte) error {
 	return fmt.Errorf("%w: unexpected %s", client.ErrProtocol, h.Type)
 }
 
-// awaitRead waits until the broker has read all that was written, or the connection has closed.
-func (c *conn) awaitRead() {
+// awaitRead waits until the broker has read all that was written, or returns the reason why the connection has closed.
+// No message may be published meanwhile.
+func (c *conn) awaitRead() error {
 	read := make(chan struct{}, 1)
 	c.mu.Lock()
 	c.pings.open++
 	c.pings.answered = read
 	c.mu.Unlock()
 	_ = c.send(packet.AppendPingreq(nil)) // an error closes the connection
-	_ = chans.Await(c.ctx, read)
+	if chans.Await(c.ctx, read) != nil {
+		return context.Cause(c.ctx)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.afterQoS0 = 0
+	return nil
+}
+
+// hasUnreadQoS0 reports whether the broker may not have read all QoS 0 messages. One of them may then close the connection.
+func (c *conn) hasUnreadQoS0() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.highestResponded < c.afterQoS0
 }
 
 func (c *conn) handlePingresp() {
@@ -424,10 +447,11 @@ func (c *conn) checkLiveness(now time.Time, rtt time.Duration) (ping bool, err e
 }
 
 // isDropped reports whether the broker read message f before the deadline and has not responded to it. A
-// broker that has not acknowledged anything yet may just be slow. The caller must hold c.mu.
+// broker that has not acknowledged anything yet may just be slow, unless a record has ended the previous
+// connection. The caller must hold c.mu.
 func (c *conn) isDropped(f *inflightMsg, deadline time.Time) bool {
 	switch {
-	case c.acked == 0 || f.released:
+	case c.acked == 0 && !c.isReplacement, f.released:
 		return false
 	case f.number < c.highestResponded:
 		return !f.at.After(deadline)
@@ -493,11 +517,11 @@ func (c *conn) isOvertaken(f *inflightMsg) bool {
 	return f.number < c.highestResponded && !f.released
 }
 
-// hasSingleInflight reports whether exactly one message was in flight when the connection closed.
+// hasSingleInflight reports whether exactly one message was in flight when the connection closed, and none at QoS 0.
 func (c *conn) hasSingleInflight() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return len(c.inflight) == 1
+	return len(c.inflight) == 1 && c.highestResponded >= c.afterQoS0
 }
 
 // hasRejected reports whether the broker's last response before the connection closed was a rejection.

@@ -77,11 +77,12 @@
 //
 //   - A record on a topic that the broker has never accepted is rejected at the topic's second failure, if the broker
 //     has accepted another record since the first. The topic's next records are rejected at their first failure.
-//     Both need a broker that has accepted a record within [PoisonTime].
+//     So is one on a new topic among refused siblings. All need a broker that has accepted a record within [PoisonTime].
 //   - After several rejections in a row, a bridge gives up the topic, and drops its messages without sending them. It
 //     tries one now and then. The upstream's records are always tried.
 //
-// No topic is judged by its resemblance to another, because an ACL may allow any of them.
+// No topic is given up untried, however much it resembles others, because an ACL may allow any of them. For QoS 0,
+// see [qos0Checks].
 //
 // # Throughput and rate limits
 //

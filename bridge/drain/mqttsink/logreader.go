@@ -306,7 +306,7 @@ func (r *logReader) packetFor(ctx context.Context, c *conn, rec *batch.Record, f
 	if p == nil {
 		return nil, errNoRemoteTopic
 	}
-	if r.bridge.sink.refusals.isHopeless(topic, len(p.Payload), p.QoS > 0) {
+	if r.bridge.refusalsAt(p.QoS).isHopeless(topic, len(p.Payload)) {
 		return nil, errTopicRefused
 	}
 	var hasWaited bool
@@ -328,6 +328,7 @@ func (r *logReader) Arrived(next int64) {
 // Rejected implements outbox. The dead-letter queue belongs to the upstream, so the message is only reported.
 func (r *logReader) Rejected(offset int64, err *drain.Error) {
 	r.bridge.denied.Add(1)
-	r.bridge.losses.Warn("a bridge has dropped a message that its broker does not accept", incident.MessagesMissed.Attr(), "reason", err.Reason, "message", err.Err)
+	r.bridge.losses.Warn("a bridge has dropped a message that its broker does not accept; the log has the topic, for which its rules or the broker's ACL may be wrong",
+		incident.MessagesMissed.Attr(), "reason", err.Reason, "message", err.Err)
 	r.Arrived(offset + 1)
 }

@@ -106,6 +106,10 @@ func (p *publisher) send(ctx context.Context, r *queuedRecord, f *inflightMsg) (
 	case p.held >= 0:
 		hasFailed, _ := s.refusals.lastResult(f.topic)
 		f.mode, cause = s.suspects.modeAfterHeld(p.log, p.held, r.Offset, hasFailed)
+	case publish.QoS == 0:
+		if p.reader.bridge.qos0.isDue(f.topic) {
+			f.mode = checked
+		}
 	case s.refusals.isDoubted(f.topic):
 		f.mode = doubted
 	default:
@@ -134,14 +138,15 @@ func (p *publisher) send(ctx context.Context, r *queuedRecord, f *inflightMsg) (
 	if f.credit, err = c.window.acquire(ctx, size, r.Isolate || f.mode != pipelined); err != nil {
 		return err
 	}
-	if pause := s.pauseBefore(f); pause > 0 {
-		if err := retry.Sleep(ctx, pause); err != nil {
-			c.window.release(f.credit)
-			return err
-		}
+	if err := p.excludeOtherCauses(ctx, f); err != nil {
+		c.window.release(f.credit)
+		return err
 	}
 	publish.Retain = p.shouldRetain(r, f)
 	c.publish(publish, f)
+	if f.mode == checked {
+		f.result <- p.check(f)
+	}
 	return nil
 }
 
@@ -155,18 +160,22 @@ func (p *publisher) letOthersSend(ctx context.Context) error {
 	return retry.Sleep(ctx, s.suspects.delay(p.log, s.timing.suspect))
 }
 
-// pauseBefore returns how long all flows have to pause before a record is sent, so that its failure can't be due to a rate
-// limit.
-func (s *Sink) pauseBefore(f *inflightMsg) time.Duration {
-	switch f.mode {
-	case delayed:
-		return s.throttle.pause
-	case doubted:
-		if _, rejected := s.refusals.lastResult(f.topic); rejected < 2 { // a single one may have been due to its payload
-			return s.throttle.pause - s.refusals.sinceAccepted()
+// excludeOtherCauses waits, while all flows are paused, until a failure of f can't be due to a rate limit or to an earlier
+// QoS 0 message. It only returns an error if ctx is canceled or the connection has closed.
+func (p *publisher) excludeOtherCauses(ctx context.Context, f *inflightMsg) error {
+	s := p.conn.sink
+	if f.mode != pipelined && p.conn.hasUnreadQoS0() {
+		if err := p.conn.awaitRead(); err != nil {
+			return err
 		}
 	}
-	return 0
+	switch {
+	case f.mode == delayed:
+		return retry.Sleep(ctx, s.throttle.pause)
+	case f.mode == doubted && !s.refusals.isRoutine(f.topic):
+		return retry.Sleep(ctx, s.throttle.pause-s.refusals.sinceAccepted())
+	}
+	return nil
 }
 
 // handleResponses waits for the responses in record order, and reports to q which records have arrived or were
@@ -194,7 +203,7 @@ func (p *publisher) handleResponses(q outbox, flights <-chan *inflightMsg, stop 
 			if f.mode != omitted && p.reader != nil {
 				p.reader.bridge.sent.Add(1)
 			}
-			if f.mode != omitted && f.mode != unacknowledged {
+			if f.mode != omitted && f.mode != unacknowledged && f.mode != checked {
 				suspects.arrived(p.log, f.offset, first == nil)
 				p.conn.sink.refusals.accept(f.topic)
 			}
@@ -242,9 +251,8 @@ func (p *publisher) noteFailedProbe(f *inflightMsg, heldOffset int64, failure er
 // skipBackoff lets the next attempt follow at once, because the failure was that of a record rather than of the broker.
 func (p *publisher) skipBackoff() {
 	p.skipsBackoff = true
-	if s := p.conn.sink; p.conn.ctx.Err() != nil {
-		s.isReplacing.Store(true)
-		s.RetryNow()
+	if p.conn.ctx.Err() != nil {
+		p.conn.sink.replaceNow()
 	}
 }
 
@@ -314,7 +322,12 @@ func (p *publisher) classify(f *inflightMsg, last int64, failure error) error {
 func (p *publisher) interpret(f *inflightMsg, failure error) (reason string, kind failureClass, exact bool) {
 	c := p.conn
 	if e, ok := errors.AsType[*rejection](failure); ok {
-		return e.name(), reasonCodes[e.Reason].class, e.Packet != packet.TypeDisconnect || c.hasSingleInflight()
+		kind = reasonCodes[e.Reason].class
+		// A broker may also end all connections in this way while its ACL is broken, and a bridge has no dead-letter queue.
+		if kind == permanent && e.Packet == packet.TypeDisconnect && p.reader != nil {
+			kind = ambiguous
+		}
+		return e.name(), kind, e.Packet != packet.TypeDisconnect || c.hasSingleInflight()
 	}
 	if (retry.HungUp(failure) || errors.Is(failure, client.ErrProtocol)) && !c.hasRejected() {
 		return "CONNECTION_CLOSED", ambiguous, c.hasSingleInflight()

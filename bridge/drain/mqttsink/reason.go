@@ -12,7 +12,8 @@ import (
 // rejection is a client.Rejection, interpreted for the uplink.
 type rejection struct {
 	client.Rejection
-	local string // overrides the error text when the sink itself rejects a record
+	local     string // overrides the error text when the sink itself rejects a record
+	localName string // overrides the name, if no reason code says it
 }
 
 func newRejection(t packet.Type, r packet.Reason, p *packet.Properties) *rejection {
@@ -46,7 +47,7 @@ func (r *rejection) Error() string {
 
 // name returns the reason as it appears in the dead-letter queue, such as NOT_AUTHORIZED.
 func (r *rejection) name() string {
-	return strings.ToUpper(strings.NewReplacer(" ", "_", "-", "_").Replace(r.Reason.String()))
+	return cmp.Or(r.localName, strings.ToUpper(strings.NewReplacer(" ", "_", "-", "_").Replace(r.Reason.String())))
 }
 
 // isPermanent reports whether the broker will never accept the rejected record.

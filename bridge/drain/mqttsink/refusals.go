@@ -4,6 +4,7 @@ import (
 	"hash/maphash"
 	"maps"
 	"math"
+	"strings"
 	"sync"
 	"time"
 )
@@ -14,6 +15,8 @@ const (
 	giveUpNewTopic, giveUpAcceptedTopic = 3, 50
 	// A topic that was given up is tried again after retryTopic. Each try costs a connection, so they are also retryAny apart.
 	retryTopic, retryAny = time.Minute, 30 * time.Second
+	// After this many rejections in a row under one parent, such as lamps/, a new topic there is doubted at once.
+	doubtSiblings = 10
 	// maxFailedTopics bounds refusals.failed, to about 1 MB.
 	maxFailedTopics = 1 << 14
 	// acceptedBits is the size of refusals.accepted.
@@ -36,6 +39,11 @@ type topicHash uint64
 var topicSeed = maphash.MakeSeed()
 
 func hashTopic(topic string) topicHash { return topicHash(maphash.String(topicSeed, topic)) }
+
+// hashSiblings stands for all topics with the same parent. No topic has this name, since it has a wildcard.
+func hashSiblings(topic string) topicHash {
+	return hashTopic(topic[:strings.LastIndexByte(topic, '/')+1] + "+")
+}
 
 // bit returns the position of the topic in refusals.accepted.
 func (h topicHash) bit() (word int, mask uint64) { return int(h % acceptedBits / 64), 1 << (h % 64) }
@@ -69,6 +77,10 @@ func (r *refusals) accept(topic string) {
 	defer r.mu.Unlock()
 	r.accepted[word] |= mask
 	r.acceptedAt = time.Now()
+	if len(r.failed) == 0 {
+		return
+	}
+	delete(r.failed, hashSiblings(topic))
 	switch t := r.failed[h]; {
 	case t == nil:
 	case t.isGivenUp(): // the broker's rules have changed
@@ -88,10 +100,10 @@ func (r *refusals) fail(topic string) bool {
 	if r.failed[h] != nil {
 		return false
 	}
-	if len(r.failed) == maxFailedTopics { // these topics may never be used again
+	if len(r.failed) >= maxFailedTopics { // these topics may never be used again
 		maps.DeleteFunc(r.failed, func(_ topicHash, t *failedTopic) bool { return t.rejected > 0 })
 	}
-	if len(r.failed) == maxFailedTopics {
+	if len(r.failed) >= maxFailedTopics {
 		return false
 	}
 	if r.failed == nil {
@@ -110,11 +122,47 @@ func (r *refusals) reject(topic string, bytes int) {
 	if r.hasAccepted(h) { // the broker's rules may have changed, for other topics too
 		clear(r.accepted[:])
 	}
-	if t := r.failed[h]; t != nil {
-		t.at = r.rejectedAt
-		t.rejected++
-		t.minBytes = min(t.minBytes, bytes)
+	t := r.failed[h]
+	if t == nil {
+		return
 	}
+	t.at = r.rejectedAt
+	t.rejected++
+	t.minBytes = min(t.minBytes, bytes)
+	siblings := hashSiblings(topic)
+	if r.failed[siblings] == nil {
+		r.failed[siblings] = new(failedTopic)
+	}
+	r.failed[siblings].rejected++
+}
+
+// forgetAccepted makes all topics new.
+func (r *refusals) forgetAccepted() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	clear(r.accepted[:])
+}
+
+// isNew reports whether the broker has yet to accept a record on a topic.
+func (r *refusals) isNew(topic string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return !r.hasAccepted(hashTopic(topic))
+}
+
+// isLikeRefused reports whether a topic is new, and all its siblings have been refused. The caller must hold r.mu.
+func (r *refusals) isLikeRefused(topic string) bool {
+	siblings := r.failed[hashSiblings(topic)]
+	return siblings != nil && siblings.rejected >= doubtSiblings && !r.hasAccepted(hashTopic(topic))
+}
+
+// isRoutine reports whether a failure on a topic is so likely that no other cause needs to be ruled out. A single
+// rejection is not enough, since it may have been due to its payload.
+func (r *refusals) isRoutine(topic string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	t := r.failed[hashTopic(topic)]
+	return (t != nil && t.rejected > 1) || r.isLikeRefused(topic)
 }
 
 // areKnown reports whether the broker is known to reject records by failing them.
@@ -144,6 +192,8 @@ func (r *refusals) isDoubted(topic string) bool {
 	h := hashTopic(topic)
 	brokerWorks := time.Since(r.acceptedAt) < PoisonTime
 	switch t := r.failed[h]; {
+	case brokerWorks && r.isLikeRefused(topic):
+		return true
 	case t == nil:
 		return false
 	case t.rejected > 0:
@@ -161,8 +211,8 @@ func (r *refusals) sinceAccepted() time.Duration {
 }
 
 // isHopeless reports whether a message of the given size is not worth a connection. A smaller one than those that were
-// rejected always is, because the broker may have a size limit. mayRetry is false for a message that gets no response.
-func (r *refusals) isHopeless(topic string, bytes int, mayRetry bool) bool {
+// rejected always is, because the broker may have a size limit.
+func (r *refusals) isHopeless(topic string, bytes int) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	t := r.failed[hashTopic(topic)]
@@ -170,5 +220,5 @@ func (r *refusals) isHopeless(topic string, bytes int, mayRetry bool) bool {
 		return false
 	}
 	isDue := time.Since(t.at) >= retryTopic && time.Since(r.rejectedAt) >= retryAny
-	return !isDue || !mayRetry
+	return !isDue
 }

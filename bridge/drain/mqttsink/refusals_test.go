@@ -24,6 +24,7 @@ type hub struct {
 
 	// Guarded by the broker's mu.
 	acceptsAll, acceptsNone bool
+	fast                    int // the accepted QoS 0 messages
 }
 
 // refusalStyles lists how brokers refuse a message without a PUBACK that says so.
@@ -48,6 +49,7 @@ func withHub(t *testing.T, name, style string, test func(*hub)) {
 				case h.acceptsNone, isBad && !h.acceptsAll:
 					return refusalStyles[style](p)
 				case p.QoS == 0:
+					h.fast++
 					return reply{}
 				}
 				return puback(p, packet.Success)
@@ -204,17 +206,19 @@ func TestRefusalsLoseNothingElse(t *testing.T) {
 		h.runWithTraffic(2*time.Minute, "bad/")
 		h.expectArrival(2 * time.Second)
 	}
-	withHub(t, "the broker accepts nothing for an hour", "close", func(h *hub) {
-		learn(h)
-		h.locked(func() { h.acceptsNone = true })
-		for i := range 300 {
-			h.publish(i, fmt.Sprint("new/", i), "")
-			h.publish(i, fmt.Sprint("events/", i%10), "")
-		}
-		time.Sleep(time.Hour)
-		h.locked(func() { h.acceptsNone = false })
-		h.expectArrival(time.Minute)
-	})
+	for style := range refusalStyles {
+		withHub(t, "the broker accepts nothing for an hour, "+style, style, func(h *hub) {
+			learn(h)
+			h.locked(func() { h.acceptsNone = true })
+			for i := range 300 {
+				h.publish(i, fmt.Sprint("new/", i), "")
+				h.publish(i, fmt.Sprint("events/", i%10), "")
+			}
+			time.Sleep(time.Hour)
+			h.locked(func() { h.acceptsNone = false })
+			h.expectArrival(2 * time.Minute)
+		})
+	}
 	withHub(t, "the broker has a rate limit too", "close", func(h *hub) {
 		learn(h)
 		h.locked(func() { h.enforce(&rateLimit{rate: 20, burst: 20, perSecond: true}, refusalStyles["close"]) })
@@ -242,14 +246,56 @@ func TestRefusalsLoseNothingElse(t *testing.T) {
 		h.publish(0, "events/0", "")
 		h.expectArrival(time.Minute)
 	})
-	withHub(t, "refused messages at QoS 0", "close", func(h *hub) {
-		learn(h)
-		for i := range 300 {
-			appendTo(h.t, h.partitions[i%8].Log, "bad/unknown 0 "+record.HeaderQoS+"=0")
-			h.publish(i/2, fmt.Sprint("new/", i), "")
-			time.Sleep(100 * time.Millisecond)
+}
+
+// Refused QoS 0 messages get no other message blamed, and soon stop closing the connection.
+func TestRefusedQoS0(t *testing.T) {
+	const qos0 = record.HeaderQoS + "=0"
+	for _, style := range []string{"close", "DISCONNECT 0x87"} {
+		for _, queues := range []bool{false, true} {
+			withHub(t, fmt.Sprint(style, ", queued ", queues), style, func(h *hub) {
+				h.run(BridgeConfig{QueueQoS0: queues})
+				traffic := func(d time.Duration, goodQoS0 func(i int)) {
+					for i := range int(d / (100 * time.Millisecond)) {
+						appendTo(h.t, h.partitions[i%5].Log, fmt.Sprint("bad/", i%5, " 0 ", qos0))
+						h.publish(i%5, fmt.Sprint("events/", i%20), "")
+						goodQoS0(i)
+						time.Sleep(100 * time.Millisecond)
+					}
+				}
+				traffic(30*time.Second, func(int) {})
+				before, sent := h.connects(), 0
+				traffic(2*time.Minute, func(i int) {
+					sent++
+					appendTo(h.t, h.partitions[i%3].Log, fmt.Sprint("fast/", i%3, " fast ", qos0))
+				})
+				h.bad = h.bridge.Status().Denied // the first ones are not counted
+				h.expectArrival(2 * time.Second)
+				if n := h.connects() - before; n > 5 || h.bad < int64(sent)*9/10 {
+					h.t.Errorf("got %d more connects and %d denied messages, want a connect every %s, and nearly %d", n, h.bad, retryAny, sent)
+				}
+				h.locked(func() {
+					if h.fast < sent*9/10 {
+						h.t.Errorf("%d of %d good QoS 0 messages have arrived", h.fast, sent)
+					}
+				})
+			})
 		}
-		h.expectArrival(time.Minute)
+	}
+}
+
+// Each message on a new topic among refused siblings is tried, at the cost of one connection.
+func TestUniqueRefusedTopics(t *testing.T) {
+	withHub(t, "close", "close", func(h *hub) {
+		h.run(BridgeConfig{})
+		for i := range 600 {
+			h.publish(i, fmt.Sprint("lamps/bad", i), "")
+			h.publish(i, fmt.Sprint("events/", i%10), "")
+			time.Sleep(500 * time.Millisecond)
+		}
+		h.expectArrival(2 * time.Second)
+		h.publish(0, "lamps/allowed", "")
+		h.expectArrival(2 * time.Second)
 	})
 }
 

@@ -186,6 +186,12 @@ func isRefusal(err error) bool {
 // RetryNow cuts the current backoff short.
 func (s *Sink) RetryNow() { s.uplink.RetryNow() }
 
+// replaceNow is RetryNow for a connection that a record has ended.
+func (s *Sink) replaceNow() {
+	s.isReplacing.Store(true)
+	s.RetryNow()
+}
+
 // connect opens a connection, blocks until it closes, and returns the reason.
 func (s *Sink) connect(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -224,6 +230,9 @@ func (s *Sink) connect(ctx context.Context) error {
 	c.net.Close()
 	if c.hasRejected() {
 		s.uplink.RetryNow() // the broker is working, so reconnect without a backoff
+	}
+	if isClosedByBroker(err) && c.hasUnreadQoS0() && s.bridge.qos0.noteClose() { // only a bridge uses QoS 0
+		s.replaceNow()
 	}
 	return err
 }

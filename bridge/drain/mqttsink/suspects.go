@@ -68,6 +68,7 @@ const (
 	held                           // held back until after a probe
 	probe                          // on its own, ahead of the held record, to see whether the broker accepts any record
 	omitted                        // not sent; see publisher.message
+	checked                        // at QoS 0 and on its own; see qos0Checks
 	unacknowledged                 // sent at QoS 0, so it shows nothing about the broker
 )
 
