@@ -314,7 +314,7 @@ func TestSilentGateways(t *testing.T) {
 		"standalone gateway":              {interval: 2, silent: []string{"pump/g1"}, until: end, want: "CisternSiteOffline warning pump"},
 		"one gateway of a reporting site": {interval: 2, silent: []string{"plant/g3"}, until: end, want: "CisternGatewayUnresponsive critical plant/g3"},
 		"one gateway, rare reports":       {interval: 15, silent: []string{"plant/g3"}, until: end, want: "CisternGatewayUnresponsive critical plant/g3"},
-		"a dead gateway":                  {interval: 2, silent: []string{"plant/g3"}, until: end, g3IsDead: true, want: "CisternSite warning plant/g3"},
+		"a dead gateway":                  {interval: 2, silent: []string{"plant/g3"}, until: end, g3IsDead: true, want: "CisternSite warning plant/g3, CisternSite warning plant/g3"}, // GATEWAY_DOWN and UNDER_REPLICATED
 	} {
 		t.Run(name, func(t *testing.T) {
 			var reports fleet.Fleet
