@@ -65,7 +65,7 @@ func TestSiteConfigRollout(t *testing.T) {
 	awaitAcked(t, s.Site, 100)
 
 	out, err := a.Run("config", "set", "uplink.bytes_per_second=1MiB", "stream.mqtt.min_insync=2")
-	const notice = "gateway-1, gateway-2, gateway-3 restart one at a time, to apply stream[mqtt].min_insync."
+	const notice = "gateway-1, gateway-2, gateway-3 restart one at a time, to apply\n    stream[mqtt].min_insync."
 	if err != nil || !strings.Contains(out, notice) || !strings.Contains(out, "revision 1 is in effect on 3 gateways") {
 		t.Fatalf("set: %v\n%s", err, out)
 	}
@@ -151,7 +151,8 @@ func TestSiteConfigViaUpstream(t *testing.T) {
 		line := slices.Concat(a.CommandPrefix, []string{programs.Cistern, "config", "set", "--via-upstream", "--wait", "0",
 			"--config", filepath.Join(a.dir, "cistern.toml"), "--operator-key", keyFile}, args) // in a gateway's network, to reach the upstream
 		out, err := exec.CommandContext(t.Context(), line[0], line[1:]...).CombinedOutput()
-		if _, scanErr := fmt.Sscanf(string(out), "revision %d", &revision); err != nil || scanErr != nil {
+		_, number, _ := strings.Cut(string(out), "revision ") // a notice of the restarts may come first
+		if _, scanErr := fmt.Sscanf(number, "%d", &revision); err != nil || scanErr != nil {
 			t.Fatalf("%v: %v\n%s", args, err, out)
 		}
 		return revision
