@@ -15,14 +15,14 @@ import (
 // allowedMatches lists, by file, what may be searched for in the text of an error.
 var allowedMatches = map[string][]string{
 	// These libraries export nothing else to test.
-	"agent/api/client.go":             {`"http: server closed idle connection"`},
-	"agent/cli/root.go":               {`"unknown flag: "`},
-	"agent/config/read.go":            {`"already"`},
-	"bridge/auth/tls.go":              {`"bad record MAC"`, `"unsupported versions"`, `"no cipher suite"`, `"didn't provide a certificate"`},
-	"bridge/drain/errors.go":          {`"remote error: tls: "`},
-	"gossip/join.go":                  {`"could decrypt"`, `"EOF"`, `"connection reset by peer"`},
-	"gossip/transport/dial.go":        {`"no application protocol"`},
-	"gossip/transport/sitekey/tls.go": {`"bad certificate"`, `"unknown certificate authority"`},
+	"agent/api/client.go":                   {`"http: server closed idle connection"`},
+	"agent/cli/root.go":                     {`"unknown flag: "`},
+	"agent/config/read.go":                  {`"already"`},
+	"bridge/auth/tls.go":                    {`"bad record MAC"`, `"unsupported versions"`, `"no cipher suite"`, `"didn't provide a certificate"`},
+	"bridge/drain/preflight/certificate.go": {`"remote error: tls: "`},
+	"gossip/join.go":                        {`"could decrypt"`, `"EOF"`, `"connection reset by peer"`},
+	"gossip/transport/dial.go":              {`"no application protocol"`},
+	"gossip/transport/sitekey/tls.go":       {`"bad certificate"`, `"unknown certificate authority"`},
 	// This only avoids printing a text twice, whatever it says.
 	"agent/cli/output_partitions.go": {"p.Reason"},
 }
