@@ -45,7 +45,6 @@ var trials = map[string]trial{
 	"cistern drain skip cistern.dlq --to end":                 {args: "--yes"},
 	"cistern partitions elect --unclean":                      {refusal: "all partitions have a leader"},
 	"cistern site remove NAME":                                {args: "--dry-run", refusal: "is alive"},
-	"cistern site remove NAME...":                             {args: "--dry-run", refusal: "is alive"},
 	"cistern site remove g2":                                  {args: "--dry-run", refusal: "is alive"},
 	"cistern tail --stream cistern.dlq --from beginning":      {args: "--follow=false"},
 	"cistern tail --stream cistern.rejected --from beginning": {args: "--follow=false"},
@@ -58,7 +57,7 @@ var trials = map[string]trial{
 var placeholders = strings.NewReplacer(
 	"stream.NAME.OPTION=VALUE", "stream.mqtt.partitions=3", "OPTION", "stream.mqtt.partitions",
 	"STREAM/PARTITION", "mqtt/0", "OFFSET", "0", " ID", " boiler", "USER", "anna", "sign NAME", "sign anna",
-	"NAME...", "gateway-2", "NAME", "gateway-2", " g1", " gateway-2", " g2", " gateway-2")
+	"NAME", "gateway-2", " g1", " gateway-2", " g2", " gateway-2")
 
 // otherPrograms lists what is in backquotes but not run: it changes the host, or the Kafka cluster that it names.
 // Package fleet adds the place to commands that start with sudo.
