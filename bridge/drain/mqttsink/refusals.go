@@ -27,7 +27,7 @@ const (
 // [PoisonTime], and with this knowledge the others take less. See "Refused topics" in the package documentation.
 type refusals struct {
 	mu         sync.Mutex
-	accepted   [acceptedBits / 64]uint64 // a bit for each topicHash; a collision only makes a verdict slower
+	accepted   [acceptedBits / 64]uint64 // a bit for each topicHash; a collision only delays a rejection
 	acceptedAt time.Time                 // when the broker last accepted a record
 	failed     map[topicHash]*failedTopic
 	rejectedAt time.Time // when it last rejected one by failing it; zero if it never has

@@ -148,7 +148,7 @@ func TestBacklogOfRefusedMessages(t *testing.T) {
 						h.t.Fatalf("after %s and %d connects: %+v", limit, h.connects(), h.bridge.Status())
 					}
 				}
-				for h.bridge.Status().Lag > 0 && len(h.good) < c.count+100 { // a verdict needs a broker that accepts something
+				for h.bridge.Status().Lag > 0 && len(h.good) < c.count+100 { // a rejection needs a broker that accepts something
 					h.publish(0, "events/x", "")
 					time.Sleep(10 * time.Second)
 				}
@@ -326,7 +326,7 @@ func TestReplacedConnectionsAreCheap(t *testing.T) {
 	})
 }
 
-// Each attempt at an ignored message takes half a minute. A verdict still holds when the drain then resends the record by itself.
+// Each attempt at an ignored message takes half a minute. A rejection still holds when the drain then resends the record by itself.
 func TestIgnoredMessagesInSeveralPartitions(t *testing.T) {
 	for run := range 50 { // the order of the attempts is random
 		withHub(t, fmt.Sprint(run), "close", func(h *hub) {

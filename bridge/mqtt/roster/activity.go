@@ -100,23 +100,32 @@ func (r *Roster) shareActivity(now time.Duration) {
 	}
 }
 
+// displacedEntry is an entry that was dropped or replaced at a time.
+type displacedEntry struct {
+	entry *Entry
+	at    time.Duration
+}
+
+// hasActivity reports whether the entry knows of a message that is still worth remembering.
+func (e *Entry) hasActivity() bool { return e.Published != 0 && !e.Forgotten }
+
 // displace keeps an entry for a while after it was dropped or replaced. A client can connect to a gateway that has not heard of
 // it yet, as in a rolling restart, and would otherwise lose its Activity. r.mu must be held.
 func (r *Roster) displace(e *Entry) {
-	if e.Published == 0 || e.Forgotten {
+	if !e.hasActivity() {
 		return
 	}
-	if r.displaced[e.key()] == nil {
+	if _, isKnown := r.displaced[e.key()]; !isKnown {
 		r.version.Changes++
 	}
-	r.displaced[e.key()] = e
-	r.displacedAt = r.now()
+	r.displaced[e.key()] = displacedEntry{e, r.now()}
 }
 
 // inherit copies the Activity of another entry, unless the roster knows of a message from that client. r.mu must be held.
 func (r *Roster) inherit(other *Entry) {
 	e := r.entries[other.key()]
-	if e == nil || e.Published != 0 || other.Published == 0 || other.Forgotten {
+	lacksActivity := e != nil && e.Published == 0
+	if !lacksActivity || !other.hasActivity() {
 		return
 	}
 	e.Activity = other.Activity

@@ -307,3 +307,16 @@ func TestRollingRestartKeepsActivity(t *testing.T) {
 		})
 	}
 }
+
+// Displaced entries expire even while others keep being added.
+func TestDisplacedEntriesExpire(t *testing.T) {
+	inSite(t, "churn", func(s *site) {
+		for i := range 100 {
+			s.a.displace(sensor(s.a, fmt.Sprint("press-", i)))
+			s.pass(keepDisplacedFor / 2)
+		}
+		if n := len(s.a.displaced); n == 0 || n > 3 {
+			s.t.Errorf("got %d displaced entries, want the last two or three", n)
+		}
+	})
+}

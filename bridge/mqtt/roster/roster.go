@@ -24,8 +24,7 @@ type Roster struct {
 	traffic traffic
 	origin  *origin // nil unless the roster continues from this gateway's own File
 
-	displaced   map[key]*Entry // see displace
-	displacedAt time.Duration  // when the last one was added
+	displaced map[key]displacedEntry // see displace
 
 	// Snapshots would never be the same twice if each message changed the version: see shareActivity.
 	hasNewActivity bool
@@ -34,7 +33,7 @@ type Roster struct {
 
 // New returns an empty roster for the named gateway.
 func New(gateway string) *Roster {
-	return &Roster{gateway: gateway, start: time.Now(), entries: map[key]*Entry{}, peers: map[string]*peer{}, displaced: map[key]*Entry{},
+	return &Roster{gateway: gateway, start: time.Now(), entries: map[key]*Entry{}, peers: map[string]*peer{}, displaced: map[key]displacedEntry{},
 		version: Version{Run: rand.Uint32(), Changes: 1}}
 }
 
@@ -78,9 +77,7 @@ func (r *Roster) Poll(received int64) {
 	maps.DeleteFunc(r.entries, func(_ key, e *Entry) bool { return e.isExpired(now) })
 	r.excuseReplaced(now)
 	r.shareActivity(now)
-	if now-r.displacedAt > keepDisplacedFor {
-		clear(r.displaced)
-	}
+	maps.DeleteFunc(r.displaced, func(_ key, d displacedEntry) bool { return now-d.at > keepDisplacedFor })
 	r.trim(now, newcomers)
 	r.trim(now, established)
 	r.traffic.poll(now, received, r.hasPublisher(now))

@@ -20,7 +20,7 @@ type Snapshot struct {
 	// Entries are the clients that are connected to the sender, and the offline clients of the whole site. They
 	// are omitted if the receiver already has this Version.
 	Entries []Entry `json:"entries,omitempty"`
-	// Displaced are former entries, of which only the Activity counts.
+	// Displaced are entries that were recently dropped or replaced. The receiver uses only their Activity.
 	Displaced []Entry `json:"displaced,omitempty"`
 }
 
@@ -70,8 +70,8 @@ func (r *Roster) Snapshot(known Version) Snapshot {
 			s.Entries = append(s.Entries, *e)
 		}
 	}
-	for _, e := range r.displaced {
-		s.Displaced = append(s.Displaced, *e)
+	for _, d := range r.displaced {
+		s.Displaced = append(s.Displaced, *d.entry)
 	}
 	return s
 }
@@ -119,8 +119,8 @@ func (r *Roster) Merge(gateway string, known Version, s Snapshot) {
 		e.shift(now - s.Now)
 		r.inherit(&e)
 	}
-	for _, e := range r.displaced {
-		r.inherit(e)
+	for _, d := range r.displaced {
+		r.inherit(d.entry)
 	}
 	r.trim(now, newcomers)
 }
@@ -146,7 +146,9 @@ func (r *Roster) mergeEntry(sender string, isSenior bool, theirs *Entry) {
 		ours.Forgotten = ours.Forgotten || theirs.Forgotten
 		theirs.Excused = ours.Excused
 		theirs.Forgotten = ours.Forgotten
-		take = (ours.Presumed && !theirs.Presumed) || (ours.Restored && theirs.Restored)
+		knowsTheEnd := ours.Presumed && !theirs.Presumed
+		areBothRestored := ours.Restored && theirs.Restored
+		take = knowsTheEnd || areBothRestored
 	default:
 		take = theirs.Seen > ours.Seen
 	}
