@@ -1,7 +1,6 @@
 package segstore
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -92,7 +91,6 @@ type repacker struct {
 
 	// The following fields are guarded by lock.
 	nextNumber    uint32
-	failedToWrite bool          // the last failure was not caused by one segment
 	retryAt       time.Duration // Clock.Mono
 	urgentRetryAt time.Duration // like retryAt, but for a full disk, which rejects records until then
 	// deleteDidNotHelp is set if the file system was still full after a slot was deleted, which means that root
@@ -237,7 +235,7 @@ func (r *repacker) repackOnce(ctx context.Context, isUrgent bool) bool {
 			from = pass[len(pass)-1].seg.id + 1
 		}
 	}
-	if r.failedToWrite && !isUrgent { // nothing is left to retry, for example because the backlog was drained
+	if !isUrgent { // nothing is left to retry, for example because the backlog was drained
 		r.failure.Store(nil)
 	}
 	return false
@@ -253,11 +251,7 @@ func (r *repacker) recordResult(ctx context.Context, err error) {
 	case errors.Is(err, ErrFull), noSpace(err): // the estimate was too low, or a lane took the space; a full store is reported elsewhere
 		r.backOff(r.clock.Mono(), retentionInterval)
 	default:
-		_, segmentSpecific := errors.AsType[*sourceError](err)
-		r.failedToWrite = !segmentSpecific
-		if r.failedToWrite {
-			r.backOff(r.clock.Mono(), repackRetry)
-		}
+		r.backOff(r.clock.Mono(), repackRetry)
 		text := err.Error()
 		if r.failure.Swap(&text) == nil {
 			r.log.Warn("repacking failed and will be retried; until it works, the backlog takes much more disk space", "error", err)
@@ -456,12 +450,12 @@ func (r *repacker) isReadable(ctx context.Context, parts []segmentPart, isUrgent
 	return true
 }
 
-// runPass repacks the planned segments. If some records are unreadable, it continues with the other logs and
-// returns a *sourceError. Their segment stays in the journal, since a failed read does not prove a loss.
+// runPass repacks the planned segments. If some records are unreadable, it continues with the other logs. That is not an
+// error here, because [Store.Unreadable] reports them, and notices within seconds when the disk recovers. Their segment
+// stays in the journal, since a failed read does not prove a loss.
 // Whatever the segments leave of the given space, in bytes, is used to merge small packs.
 func (r *repacker) runPass(ctx context.Context, pass []segmentPlan, space int64, isUrgent bool) (err error) {
 	var logs []*Log
-	var unreadable error
 	ranges := map[*Log][]agedRange{}
 	sizes := map[*Log]int64{}
 	for _, plan := range pass {
@@ -491,7 +485,6 @@ func (r *repacker) runPass(ctx context.Context, pass []segmentPlan, space int64,
 		}
 		if failure, ok := errors.AsType[*sourceError](err); ok {
 			r.skipUnreadable(pass, l, failure)
-			unreadable = err
 			err = nil
 		}
 		if err != nil {
@@ -501,7 +494,7 @@ func (r *repacker) runPass(ctx context.Context, pass []segmentPlan, space int64,
 	for _, plan := range pass {
 		r.journal.markPacked(plan.seg, true)
 	}
-	return cmp.Or(err, unreadable)
+	return err
 }
 
 // skipUnreadable excludes the segment or pack that holds the unreadable records from upcoming passes.

@@ -568,6 +568,9 @@ func TestUnreadableSegmentStays(t *testing.T) {
 	if st := b.Stats(); b.segments.get(bad.id) == nil || st.RepackedSegments < 8 {
 		t.Fatalf("stats are %+v, want all but the unreadable and the newest segments repacked", st)
 	}
+	if len(b.Stats().Unreadable) == 0 {
+		t.Error("the unreadable records are not reported")
+	}
 	written := b.Stats().RepackWritten
 	if b.settle(); b.Stats().RepackWritten != written {
 		t.Error("the retries write to the disk")
@@ -577,6 +580,23 @@ func TestUnreadableSegmentStays(t *testing.T) {
 		t.Error("the segment is not repacked when it can be read again")
 	}
 	b.wantIntact()
+}
+
+// Repacking retries unreadable segments only rarely, so it must not keep a report of them alive.
+func TestReadErrorsInRepackingEndWithTheirCause(t *testing.T) {
+	b := newBacklog(t, 64, nil)
+	for range 200 {
+		await.NoError(t, b.add())
+	}
+	b.faults.Inject(vfstest.Rule{Op: vfstest.OpRead, Path: "0*"})
+	if b.settle(); len(b.Stats().Unreadable) == 0 {
+		t.Fatal("the unreadable records are not reported")
+	}
+	b.faults.Clear()
+	b.recheckUnreadable()
+	if st := b.Stats(); st.RepackError != "" || len(st.Unreadable) > 0 {
+		t.Errorf("the disk works again, but the store reports %q and %q", st.RepackError, st.Unreadable)
+	}
 }
 
 // The disk acknowledges the syncs of new packs but loses their data in a power cut, while keeping later
