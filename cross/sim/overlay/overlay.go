@@ -23,8 +23,9 @@ import (
 	"strings"
 )
 
-// supportedGo is the release that the edits were written for. They name private parts of its runtime.
-const supportedGo = "go1.26"
+// toolchain is the Go that the edits were written for. They name private parts of its runtime, which change with each
+// language version.
+const toolchain = "go1.26.8"
 
 //go:embed testdata
 var testdata embed.FS
@@ -153,24 +154,22 @@ func Env(seed uint64) []string {
 }
 
 // Build compiles the tests of a package, and returns the path of the binary. It writes to the empty directory dir. The
-// first build takes minutes, since every package depends on the runtime. It fails if the Go in PATH is not supported, or if
-// an edit matches nothing.
+// first build takes minutes, since every package depends on the runtime. It fails if there is no Go that the edits were
+// written for (see findGo), or if an edit matches nothing.
 func Build(ctx context.Context, pkg, dir string, edits []Edit) (string, error) {
-	out, err := exec.CommandContext(ctx, "go", "env", "GOVERSION", "GOROOT", "GOMOD").Output()
+	installed, err := findGo(ctx)
 	if err != nil {
-		return "", fmt.Errorf("go env: %w", err)
+		return "", err
 	}
-	goVersion, paths, _ := strings.Cut(strings.TrimSpace(string(out)), "\n")
-	installed, goMod, _ := strings.Cut(paths, "\n")
 
 	// Go refuses to overlay files in the module cache, which is where it keeps the toolchains that it downloads.
 	goroot := filepath.Join(dir, "go")
-	if err := os.Symlink(installed, goroot); err != nil {
+	if err := os.Symlink(installed.GOROOT, goroot); err != nil {
 		return "", err
 	}
-	s := sources{standard: filepath.Join(goroot, "src"), module: filepath.Dir(goMod), edited: map[string][]byte{}}
-	if err := s.editStandardLibrary(goVersion); err != nil {
-		return "", fmt.Errorf("seeds can't be replayed with %s: %w. Set GOTOOLCHAIN=%s.0, or update the edits in cross/sim/overlay", goVersion, err, supportedGo)
+	s := sources{standard: filepath.Join(goroot, "src"), module: filepath.Dir(installed.GOMOD), edited: map[string][]byte{}}
+	if err := s.editStandardLibrary(); err != nil {
+		return "", fmt.Errorf("seeds can't be replayed with %s: %w. Update the edits in cross/sim/overlay", installed.GOVERSION, err)
 	}
 	if err := s.applyAll(edits); err != nil {
 		return "", fmt.Errorf("%w: update the edit in the test that calls overlay.Build", err)
@@ -189,6 +188,39 @@ func Build(ctx context.Context, pkg, dir string, edits []Edit) (string, error) {
 	return binary, nil
 }
 
+// goEnv is the output of go env.
+type goEnv struct{ GOVERSION, GOROOT, GOMOD string }
+
+// findGo returns a Go with the language version of toolchain, whichever one runs the test. It prefers one in PATH, which needs no
+// network. Otherwise it lets the go command select the toolchain, and download it the first time (https://go.dev/doc/toolchain).
+func findGo(ctx context.Context) (goEnv, error) {
+	for _, dir := range filepath.SplitList(os.Getenv("PATH")) {
+		env, err := askGo(ctx, filepath.Join(dir, "go"), "local")
+		if err == nil && version.Lang(env.GOVERSION) == version.Lang(toolchain) {
+			return env, nil
+		}
+	}
+	env, err := askGo(ctx, "go", toolchain)
+	if err != nil {
+		return env, fmt.Errorf("the simulator needs %s: add it to PATH, or let the go command download it: %w", version.Lang(toolchain), err)
+	}
+	return env, nil
+}
+
+// askGo runs go env with the given GOTOOLCHAIN.
+func askGo(ctx context.Context, program, selected string) (env goEnv, err error) {
+	cmd := exec.CommandContext(ctx, program, "env", "-json", "GOVERSION", "GOROOT", "GOMOD")
+	cmd.Env = append(os.Environ(), "GOTOOLCHAIN="+selected, "GOROOT=") // a test inherits the GOROOT of a downloaded toolchain
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		return env, fmt.Errorf("%w: %s", err, stderr.String())
+	}
+	err = json.Unmarshal(out, &env)
+	return env, err
+}
+
 // sources is the code that is being edited.
 type sources struct {
 	standard, module string            // their root directories
@@ -203,10 +235,7 @@ func (s sources) path(name string) string {
 	return filepath.Join(s.standard, name)
 }
 
-func (s sources) editStandardLibrary(goVersion string) error {
-	if version.Lang(goVersion) != supportedGo {
-		return fmt.Errorf("only %s is supported", supportedGo)
-	}
+func (s sources) editStandardLibrary() error {
 	for pkg, name := range additions {
 		text, err := testdata.ReadFile("testdata/" + name)
 		if err != nil {
