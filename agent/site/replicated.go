@@ -144,7 +144,7 @@ func (s *ReplicatedSite) open() error {
 		CannotLead:    s.cannotLead,
 		ScrubInterval: s.config.Internal.ScrubEvery,
 	})
-	s.Forward = forward.New(forward.Config{Leader: s.Replicas, Image: s.Image, Changed: s.Replicas.Watch, MinInsync: controller.MinInsync, Full: s.isFull, Logger: s.log})
+	s.Forward = forward.New(forward.Config{Leader: s.Replicas, Image: s.Image, MinInsync: controller.MinInsync, Full: s.isFull, Logger: s.log})
 	s.server = &peer.Server{Service: s.Replicas, Logger: s.log}
 	return nil
 }

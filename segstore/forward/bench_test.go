@@ -13,7 +13,13 @@ import (
 )
 
 // localLeader is a Leader that appends all batches to the same gateway's store.
-type localLeader struct{ store *segstore.Store }
+type localLeader struct {
+	store *segstore.Store
+	image *metadata.Image
+}
+
+func (l localLeader) Image() *metadata.Image           { return l.image }
+func (l localLeader) Watch() (<-chan struct{}, func()) { return nil, func() {} }
 
 func (l localLeader) Deliver(batches []*replica.Append) {
 	g := &segstore.Group{Entries: make([]segstore.Entry, len(batches))}
@@ -55,8 +61,8 @@ func BenchmarkPublish(b *testing.B) {
 			if name == "forwarder" {
 				image := metadata.NewImage()
 				image.Streams["s"] = &metadata.StreamState{Config: c, Partitions: make([]metadata.PartitionState, c.Partitions)}
-				f := New(Config{Leader: localLeader{store}, Image: func() *metadata.Image { return image },
-					Changed: func() (<-chan struct{}, func()) { return nil, func() {} }})
+				leader := localLeader{store, image}
+				f := New(Config{Leader: leader, Image: leader.Image})
 				ctx, cancel := context.WithCancel(b.Context())
 				var wg sync.WaitGroup
 				wg.Go(func() { _ = f.Run(ctx) })

@@ -26,14 +26,22 @@ type Leader interface {
 	Deliver(batches []*replica.Append)
 }
 
+// SiteLeader is a Leader whose partitions can move to other gateways. It is implemented by [replica.Manager].
+type SiteLeader interface {
+	Leader
+	// Image returns the metadata by which Deliver finds the leaders. Only this says when to resend a batch: after a
+	// change in any newer copy, Deliver would send it to the previous leader again.
+	Image() *metadata.Image
+	// Watch returns a channel that receives a value whenever Image changes, and a function that cancels the
+	// subscription.
+	Watch() (<-chan struct{}, func())
+}
+
 // Config configures a Forwarder.
 type Config struct {
-	Leader Leader
-	// Image returns the site metadata that Leader is using.
+	Leader SiteLeader
+	// Image returns the latest known metadata, which Leader may not have yet.
 	Image func() *metadata.Image
-	// Changed returns a channel that receives a value whenever Image changes, and a function that cancels the
-	// subscription.
-	Changed func() (<-chan struct{}, func())
 	// MinInsync returns how many replicas must have a record before it is acknowledged with acks=all.
 	MinInsync func(c metadata.StreamConfig, replicas int) int
 	// Full reports whether a partition cannot accept records because the disk of its leader, or of too many
@@ -73,7 +81,7 @@ func New(cfg Config) *Forwarder {
 // Run sends batches until ctx is canceled, then fails the remaining ones with [ingest.ErrUnavailable]. It
 // always returns nil.
 func (f *Forwarder) Run(ctx context.Context) error {
-	changed, unwatch := f.cfg.Changed()
+	changed, unwatch := f.cfg.Leader.Watch()
 	defer unwatch()
 	for ctx.Err() == nil {
 		select {
@@ -103,7 +111,7 @@ func (f *Forwarder) all() []*route {
 
 // changed passes the partitions' new metadata to the routes.
 func (f *Forwarder) changed() {
-	image := f.cfg.Image()
+	image := f.cfg.Leader.Image()
 	for _, r := range f.all() {
 		r.setMetadata(image.Partition(r.id))
 	}

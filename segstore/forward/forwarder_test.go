@@ -3,6 +3,7 @@ package forward
 import (
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"cistern/gossip/metadata"
@@ -55,6 +56,32 @@ func TestWaitInMemoryForLeader(t *testing.T) {
 		}
 		g.failPending()
 		g.wantRecords(p0, 50)
+	})
+}
+
+// The site's metadata has a new leader before the replicas have applied it. A batch that is resent in between reaches the
+// previous leader, whose disk may hang.
+func TestResendFollowsReplicas(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		g := newGateway(t, 2, "s")
+		g.setLeaderError(errNoResponse)
+		c := &responses{}
+		g.publish(p0, 1, 1, c)
+		synctest.Wait()
+		g.mu.Lock()
+		g.lagging = g.image
+		g.mu.Unlock()
+		g.elect()
+		synctest.Wait()
+
+		g.mu.Lock()
+		g.lagging = nil
+		g.leaderErr = nil
+		g.mu.Unlock()
+		g.changed <- struct{}{}
+		g.await("the response of the new leader", c.reached(1))
+		g.failPending()
+		g.wantRecords(p0, 1)
 	})
 }
 

@@ -1,6 +1,7 @@
 package forward
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -35,6 +36,7 @@ type testGateway struct {
 	partitionErrs map[metadata.PartitionID]error // per-partition overrides of leaderErr
 	pending       []*replica.Append              // requests awaiting a response
 	image         *metadata.Image
+	lagging       *metadata.Image // if not nil, the leaders' metadata is older than image
 	changed       chan struct{}
 	minInsync     int
 
@@ -67,7 +69,6 @@ func (g *testGateway) open() {
 	}
 	g.f = New(Config{Leader: g,
 		Image:     func() *metadata.Image { g.mu.Lock(); defer g.mu.Unlock(); return g.image },
-		Changed:   func() (<-chan struct{}, func()) { return g.changed, func() {} },
 		MinInsync: func(metadata.StreamConfig, int) int { return g.minInsync }})
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
@@ -91,6 +92,16 @@ func (g *testGateway) close() {
 		g.stop = nil
 	}
 }
+
+// Image implements SiteLeader.
+func (g *testGateway) Image() *metadata.Image {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return cmp.Or(g.lagging, g.image)
+}
+
+// Watch implements SiteLeader.
+func (g *testGateway) Watch() (<-chan struct{}, func()) { return g.changed, func() {} }
 
 // Deliver implements Leader.
 func (g *testGateway) Deliver(batches []*replica.Append) {

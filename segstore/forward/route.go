@@ -32,7 +32,7 @@ type route struct {
 // addRoute creates a route. Forwarder.mu must be held.
 func (f *Forwarder) addRoute(id metadata.PartitionID) *route {
 	r := &route{f: f, id: id}
-	if s := f.cfg.Image().Partition(id); s != nil {
+	if s := f.cfg.Leader.Image().Partition(id); s != nil {
 		r.leaderEpoch = s.LeaderEpoch
 		r.partitionEpoch = s.PartitionEpoch
 	}

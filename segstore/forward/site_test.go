@@ -142,7 +142,7 @@ func newSite(t testing.TB, delay time.Duration) *testSite {
 		if err := g.replicas.Registered(r.Node, r.Incarnation); err != nil {
 			t.Fatal(err)
 		}
-		g.f = New(Config{Leader: g.replicas, Image: g.replicas.Image, Changed: g.replicas.Watch, MinInsync: controller.MinInsync})
+		g.f = New(Config{Leader: g.replicas, Image: g.replicas.Image, MinInsync: controller.MinInsync})
 		s.running.Go(func() { g.f.Run(ctx) })
 		g.acc = ingest.New(ingest.Config{Store: g.store, Journal: g.f})
 	}

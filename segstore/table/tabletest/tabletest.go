@@ -145,7 +145,7 @@ func (s *Site) Start(g *Gateway) {
 	must(err)
 	p := &peers{s, g}
 	g.Replicas = replica.NewManager(replica.Config{Store: g.Store, Peers: p, Controller: p, MinInsync: controller.MinInsync, SlowFlush: s.slowFlush})
-	f := forward.New(forward.Config{Leader: g.Replicas, Image: g.Replicas.Image, Changed: g.Replicas.Watch, MinInsync: controller.MinInsync})
+	f := forward.New(forward.Config{Leader: g.Replicas, Image: g.Replicas.Image, MinInsync: controller.MinInsync})
 	records := ingest.New(ingest.Config{Store: g.Store, Journal: f})
 	c := s.config
 	c.Store = g.Store
