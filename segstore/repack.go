@@ -35,7 +35,11 @@ const (
 	repackPause    = 20 * time.Millisecond // after each block; limits background repacking to about 12,000 readings per second
 	repackDelay    = 10 * time.Minute      // how long a segment waits for others, so that a short outage causes no rewriting
 	replanDelay    = time.Hour             // before a dense segment is reconsidered
-	repackRetry    = time.Minute           // after a failed write, unless the disk is full
+
+	// Only a retry shows that a disk works again, and ends the warning. So it follows within seconds, unless the failed attempt has
+	// written so much that this would wear the disk.
+	maxRepackRetry      = time.Minute
+	retryBytesPerSecond = 16 << 10
 
 	// settleTime is how long the old copies of repacked records are kept, space permitting. A disk that does
 	// not honor fsync loses its last seconds of writes in a power failure, and a new pack may hold hours of
@@ -91,6 +95,7 @@ type repacker struct {
 
 	// The following fields are guarded by lock.
 	nextNumber    uint32
+	writtenBefore int64         // counters.repackWritten at the end of the last attempt
 	retryAt       time.Duration // Clock.Mono
 	urgentRetryAt time.Duration // like retryAt, but for a full disk, which rejects records until then
 	// deleteDidNotHelp is set if the file system was still full after a slot was deleted, which means that root
@@ -244,6 +249,9 @@ func (r *repacker) repackOnce(ctx context.Context, isUrgent bool) bool {
 // recordResult saves the error from a pass for Stats and delays the next attempt. The repacker's lock
 // must be held.
 func (r *repacker) recordResult(ctx context.Context, err error) {
+	total := r.stats.repackWritten.Load()
+	written := total - r.writtenBefore
+	r.writtenBefore = total
 	switch {
 	case err == nil:
 		r.failure.Store(nil)
@@ -251,7 +259,8 @@ func (r *repacker) recordResult(ctx context.Context, err error) {
 	case errors.Is(err, ErrFull), noSpace(err): // the estimate was too low, or a lane took the space; a full store is reported elsewhere
 		r.backOff(r.clock.Mono(), retentionInterval)
 	default:
-		r.backOff(r.clock.Mono(), repackRetry)
+		delay := time.Duration(written/retryBytesPerSecond) * time.Second
+		r.backOff(r.clock.Mono(), min(max(delay, retentionInterval), maxRepackRetry))
 		text := err.Error()
 		if r.failure.Swap(&text) == nil {
 			r.log.Warn("repacking failed and will be retried; until it works, the backlog takes much more disk space", "error", err)

@@ -472,6 +472,28 @@ func TestFailedRepacking(t *testing.T) {
 	}
 }
 
+// The report of a failure ends within seconds of its cause, unless the retries would wear the disk.
+func TestRepackingIsRetriedSoon(t *testing.T) {
+	for wasted, want := range map[int64]time.Duration{0: retentionInterval, 10 << 20: maxRepackRetry} {
+		b := newBacklog(t, 64, nil)
+		b.faults.Inject(vfstest.Rule{Op: vfstest.OpWrite, Path: "*.pack.tmp"})
+		b.trickle(200)
+		b.settle()
+		b.stats.repackWritten.Add(wasted)
+		b.clock.advance(repackDelay)
+		b.maintain()
+		b.faults.Clear()
+		var took time.Duration
+		for ; b.Stats().RepackError != "" && took < time.Hour; took += time.Second {
+			b.clock.advance(time.Second)
+			b.maintain()
+		}
+		if took != want {
+			t.Errorf("an attempt wastes %d bytes: the failure is reported for another %s, want %s", wasted, took, want)
+		}
+	}
+}
+
 // A failure is no longer reported once the records that could not be repacked have expired.
 func TestRepackingFailureEndsWithBacklog(t *testing.T) {
 	b := newBacklog(t, 64, func(c *metadata.StreamConfig) { c.RetentionTime = time.Minute })

@@ -255,6 +255,9 @@ func (s *Store) Run(ctx context.Context) error {
 			s.recheckUnreadable()
 			s.recheckLosses()
 			s.sampleSlowLanes()
+			if s.repacker.lastFailure() != "" {
+				chans.Wake(s.repackDue)
+			}
 		}
 	})
 	tick := retry.NewTicker(retentionInterval)
