@@ -23,9 +23,10 @@ const udpBlockedAfter = 5 * time.Second
 type path struct {
 	last, before    time.Duration // the last two round-trip times, from UDP probes or TCP handshakes
 	measured        bool
-	udpFailingSince time.Time // when UDP probes started timing out; zero if the last one succeeded
-	tcpResponds     bool      // the last TCP probe succeeded, and no UDP probe has since
-	exchanging      bool      // a push/pull is queued or in progress
+	udpFailingSince time.Time     // when UDP probes started timing out; zero if the last one succeeded
+	udpFailedFor    time.Duration // from then until the last one
+	tcpResponds     bool          // the last TCP probe succeeded, and no UDP probe has since
+	exchanging      bool          // a push/pull is queued or in progress
 }
 
 func (p *path) recordRTT(roundTrip time.Duration) {
@@ -97,6 +98,7 @@ func (ps *paths) recordTCPProbe(addr string, responded bool) {
 			default: // the next probe tries again
 			}
 		}
+		p.udpFailedFor = time.Since(p.udpFailingSince) // on an idle site, the time after one lost packet proves nothing
 	})
 }
 
@@ -105,7 +107,7 @@ func (ps *paths) describe(m *Member) {
 	ps.with(m.Addr, func(p *path) {
 		m.RoundTrip = min(p.last, p.before) // a single slow sample may be due to a lost packet or a busy CPU
 		isNear := m.RoundTrip < ps.profile.ProbeTimeout/2
-		m.UDPBlocked = p.tcpResponds && isNear && time.Since(p.udpFailingSince) >= udpBlockedAfter
+		m.UDPBlocked = p.tcpResponds && isNear && p.udpFailedFor >= udpBlockedAfter
 	})
 }
 

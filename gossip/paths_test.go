@@ -3,6 +3,7 @@ package gossip
 import (
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -66,5 +67,18 @@ func TestDistantMembers(t *testing.T) {
 		}
 		n.setCut(all[2].Addr(), true)
 		all[0].seesState("c", Dead)
+	})
+}
+
+// An idle site rarely probes, so a single lost packet can be the latest news for a long time.
+func TestOneLostProbeIsNotBlockedUDP(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ps := newPaths(Wired())
+		m := Member{Addr: "10.0.0.1:7946"}
+		ps.recordTCPProbe(m.Addr, true)
+		time.Sleep(allIdleProbeInterval)
+		if ps.describe(&m); m.UDPBlocked {
+			t.Error("UDP is reported as blocked")
+		}
 	})
 }
