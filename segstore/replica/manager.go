@@ -90,7 +90,7 @@ type Manager struct {
 
 	orphanBudget orphanBudget
 	fullUntil    atomic.Int64 // a time.Duration; see IsUnfitToLead
-	lastHandover atomic.Int64 // when this gateway last requested another leader, as a time.Duration
+	lastHandover atomic.Int64 // when this gateway was last unable to lead, as a time.Duration
 	awakeAt      atomic.Int64 // when detectFreezes last ran, as a time.Duration; 0 if it is not running
 	thawedAt     atomic.Int64 // a time.Duration; see IsThawing
 
@@ -438,7 +438,9 @@ func (m *Manager) propose(l *localReplica, a *metadata.AlterPartition) {
 // handOver sends a single election request to the controller. Partition.Tick repeats the request until there
 // is a new leader.
 func (m *Manager) handOver(e *metadata.Elect) {
-	m.lastHandover.Store(int64(m.now()))
+	if e.Node == metadata.NoNode { // a leader that names one with more records is fit to lead its other partitions
+		m.lastHandover.Store(int64(m.now()))
+	}
 	m.Go(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, alterTimeout)
 		defer cancel()
@@ -473,7 +475,7 @@ func (m *Manager) SlowCommit() time.Duration {
 }
 
 // IsUnfitToLead reports whether other gateways should lead instead of this one, because its disk is stalling,
-// failing or full, or because RecentlyHandedOver is true. The controller must act on this itself, since a gateway
+// failing or full, or because it was unable to lead. The controller must act on this itself, since a gateway
 // with a failed disk may be unable to resign. It should be called several times per second.
 //
 // Once a disk has been full, it counts as full for rebalanceAfter. Otherwise leadership would chase the last
@@ -483,14 +485,14 @@ func (m *Manager) IsUnfitToLead(rebalanceAfter time.Duration) bool {
 		m.fullUntil.Store(int64(m.now() + rebalanceAfter))
 	}
 	wasFull := m.now() < time.Duration(m.fullUntil.Load())
-	return m.cfg.Store.FlushStalls() || wasFull || m.RecentlyHandedOver(rebalanceAfter)
+	return m.cfg.Store.FlushStalls() || wasFull || m.recentlyHandedOver(rebalanceAfter)
 }
 
-// RecentlyHandedOver reports whether this gateway asked to be replaced as a leader within the last rebalanceAfter.
+// recentlyHandedOver reports whether this gateway asked to be replaced as a leader within the last rebalanceAfter.
 // The controller needs to know this, or it would immediately re-elect the preferred leader. Requests made
 // shortly after startup are ignored: they are normal after a power failure, and the controller waits during
 // that time anyway.
-func (m *Manager) RecentlyHandedOver(rebalanceAfter time.Duration) bool {
+func (m *Manager) recentlyHandedOver(rebalanceAfter time.Duration) bool {
 	at := time.Duration(m.lastHandover.Load())
 	return at > rebalanceAfter && m.now()-at < rebalanceAfter
 }

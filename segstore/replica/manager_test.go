@@ -372,3 +372,18 @@ func TestResetLogKnowsEarlierProducers(t *testing.T) {
 		}
 	})
 }
+
+// Otherwise one partition that another replica has more of would cost a healthy gateway all its leaderships.
+func TestOnlyInabilityToLeadMakesGatewayUnfit(t *testing.T) {
+	for successor, want := range map[metadata.NodeID]bool{metadata.NoNode: true, 2: false} {
+		synctest.Test(t, func(t *testing.T) {
+			m := newFakeSite(t, 3, 1, 2).gateways[0].m
+			time.Sleep(2 * time.Minute)
+			m.handOver(&metadata.Elect{Partition: testPartition, Node: successor})
+			if got := m.IsUnfitToLead(time.Minute); got != want {
+				t.Errorf("after a handover to node %d: got unfit=%t, want %t", successor, got, want)
+			}
+			synctest.Wait()
+		})
+	}
+}
