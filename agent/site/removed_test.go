@@ -35,24 +35,32 @@ func openDir(t *testing.T) Dir {
 }
 
 // fakeGateway is the rest of a gateway.
-type fakeGateway struct{ isDiskLow, mayRollBack bool }
+type fakeGateway struct {
+	isDiskLow, mayRollBack bool
+	siteConfig             string
+	sendingOrphans         []string
+	deadLetters            int64
+}
 
-func (g fakeGateway) IsLow() bool            { return g.isDiskLow }
-func (fakeGateway) IsFull() bool             { return false }
-func (fakeGateway) UplinkState() string      { return "" }
-func (fakeGateway) SendingOrphans() []string { return nil }
-func (fakeGateway) DeadLettered() int64      { return 0 }
+func (g fakeGateway) IsLow() bool              { return g.isDiskLow }
+func (fakeGateway) IsFull() bool               { return false }
+func (fakeGateway) UplinkState() string        { return "" }
+func (g fakeGateway) SendingOrphans() []string { return g.sendingOrphans }
+func (g fakeGateway) DeadLettered() int64      { return g.deadLetters }
 
 func (g fakeGateway) State() (s configdata.State) {
+	if g.siteConfig != "" {
+		s.Current = &configdata.Document{Text: g.siteConfig}
+	}
 	if g.mayRollBack {
 		s.Candidate = new(configdata.Document)
 	}
 	return s
 }
 
-// ReplicatedSite.run may still be working with an image from before the registration when the registrar has already
-// seen a newer one. That must not look like a removal.
-func TestStaleImageIsNotRemoval(t *testing.T) {
+// runSiteOfOne runs a site with the one gateway g1 until the test ends.
+func runSiteOfOne(t *testing.T, g fakeGateway) *ReplicatedSite {
+	t.Helper()
 	f := openDir(t)
 	c := &f.Config.Site
 	c.KeyFile, c.Listen, c.Gossip, c.BootstrapExpect, c.MDNS = filepath.Join(t.TempDir(), "site.key"), "127.0.0.1:0", porttest.Reserve(t), 1, false
@@ -60,16 +68,23 @@ func TestStaleImageIsNotRemoval(t *testing.T) {
 	if err := errors.Join(err, key.Save(c.KeyFile)); err != nil {
 		t.Fatal(err)
 	}
-	s, err := openReplicated(newCore(Config{Dir: f, Live: func() *config.Config { return f.Config }, SiteConfig: fakeGateway{}, DiskQuota: fakeGateway{}, Health: new(warn.Health)}))
+	s, err := openReplicated(newCore(Config{Dir: f, Live: func() *config.Config { return f.Config }, SiteConfig: g, DiskQuota: g, Health: new(warn.Health)}))
 	if err != nil {
 		t.Fatal(err)
 	}
 	var running sync.WaitGroup
 	t.Cleanup(func() { running.Wait(); s.Close() })
-	s.Start(func(_ part.ID, run func(context.Context) error) { running.Go(func() { run(t.Context()) }) }, fakeGateway{})
+	s.Start(func(_ part.ID, run func(context.Context) error) { running.Go(func() { run(t.Context()) }) }, g)
 	if err := s.Await(await.Context(t)); err != nil {
 		t.Fatal(err)
 	}
+	return s
+}
+
+// ReplicatedSite.run may still be working with an image from before the registration when the registrar has already
+// seen a newer one. That must not look like a removal.
+func TestStaleImageIsNotRemoval(t *testing.T) {
+	s := runSiteOfOne(t, fakeGateway{})
 	await.True(t, func() bool { s.mustUpdateSite(s.Agreed()); s.mu.Lock(); defer s.mu.Unlock(); return s.joined }, "the registration")
 	s.mustUpdateSite(metadata.NewImage())
 	if s.removal.isRemoved() {
