@@ -552,7 +552,7 @@ func (p *Partition) Fetch(now time.Duration, node metadata.NodeID, incarnation u
 		resp.Err = p.errRecovering()
 		return resp, false, p.computeEffects(now, fx)
 	}
-	if resp.Diverging, resp.Err = p.checkDivergence(req); resp.Diverging != nil || resp.Err != nil {
+	if resp.Diverging, resp.Err = p.checkDivergence(node, req); resp.Diverging != nil || resp.Err != nil {
 		// Logs that have matched in this epoch can't diverge, so such a request is late, and f.end stays valid.
 		if resp.Err != nil {
 			f.end = -1
@@ -589,13 +589,12 @@ func (p *Partition) validateFetch(node metadata.NodeID, incarnation uint64, req 
 
 // checkDivergence checks whether the follower's log is a prefix of this one, and returns the point of divergence if
 // it is not. It returns ErrOffsetOutOfRange if the follower must reset its log to this log's start offset.
-func (p *Partition) checkDivergence(req *FetchPartition) (*Divergence, error) {
-	start, end := p.log.StartOffset(), p.log.UnsyncedOffset()
-	if req.Offset < start {
+func (p *Partition) checkDivergence(node metadata.NodeID, req *FetchPartition) (*Divergence, error) {
+	if req.Offset < p.log.StartOffset() {
 		return nil, ErrOffsetOutOfRange
 	}
 	if req.LastEpoch < 0 { // the follower's log is empty
-		if req.Offset > end {
+		if req.Offset > p.maxEmptyOffset(node) {
 			return nil, ErrOffsetOutOfRange
 		}
 		return nil, nil
@@ -608,6 +607,17 @@ func (p *Partition) checkDivergence(req *FetchPartition) (*Divergence, error) {
 		return &Divergence{Epoch: epoch, EndOffset: end}, nil
 	}
 	return nil, nil
+}
+
+// maxEmptyOffset returns the highest offset at which a follower may continue a log that has no epoch to compare,
+// as after a reset. The records below that offset must be committed ones that it does not need. If the reset may predate
+// an unclean election, this log can have other records there, which the follower has to fetch.
+func (p *Partition) maxEmptyOffset(node metadata.NodeID) int64 {
+	hasMatched := p.hasFetched(node) || slices.Contains(p.maximalISR(), node) || slices.Contains(p.state.ELR, node)
+	if p.state.UncleanEpoch > 0 && !hasMatched {
+		return p.log.StartOffset()
+	}
+	return max(p.hw, p.epochStart)
 }
 
 // recordFetch records that a follower has synced all records below end, and updates the time at which it was

@@ -125,6 +125,58 @@ func TestEmptyLogBeyondLeaderEndIsReset(t *testing.T) {
 	site.wantEqualLogs(A, B)
 }
 
+// B has reset its log to a leader's start, and then missed an unclean election. The new leader has other records below
+// that offset. B must fetch them, or it would join the ISR without them.
+func TestEmptyLogFromBeforeUncleanElectionIsReset(t *testing.T) {
+	site := newManualSite(t)
+	site.gateways[B].log.reset(2)
+	site.start(B)
+	site.state.Unclean, site.state.UncleanEpoch = 1, 1
+	site.elect(A, []metadata.NodeID{A, C}, allGateways...)
+	site.replicate(3, A, C)
+	site.follow(A, B)
+	site.wantEqualLogs(A, B)
+}
+
+// B has reset its empty log after an unclean election, and is in sync. A late copy of its request from before the reset
+// must not acknowledge the records that the leader has appended since.
+func TestLateRequestOfEmptyLogCommitsNothing(t *testing.T) {
+	site := newManualSite(t)
+	site.gateways[B].log.reset(2)
+	site.start(B)
+	site.state.Unclean, site.state.UncleanEpoch = 1, 1
+	site.elect(A, []metadata.NodeID{A}, A, B)
+	late := site.request(B)
+	site.follow(A, B)
+	site.elect(A, []metadata.NodeID{A, B}, A, B)
+	site.write(A, 2)
+	site.respond(A, B, late)
+	if hw := site.gateways[A].HighWatermark(); hw != 0 {
+		t.Errorf("the high watermark is %d, want 0, since B has no records", hw)
+	}
+}
+
+// A replica that is in sync or eligible may be elected at any time, so it keeps the offset of its empty log, even if the
+// leader still has older records and a stale high watermark.
+func TestEmptyLogOfCompleteReplicaIsKept(t *testing.T) {
+	site := newManualSite(t)
+	site.state.Unclean, site.state.UncleanEpoch = 1, 1
+	site.elect(A, allGateways, allGateways...)
+	site.replicate(2, A, B, C)
+	site.gateways[B].log.reset(2)
+	site.gateways[C].log.reset(2)
+	site.start(A)
+	site.minInsync = 3
+	site.state.LeaderEpoch++
+	site.state.ELR = []metadata.NodeID{C}
+	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
+	for _, n := range []metadata.NodeID{B, C} {
+		if step := site.fetch(A, n); !step.LogsMatch {
+			t.Errorf("gateway %d: %+v, want matching logs", n, step)
+		}
+	}
+}
+
 // Requests and responses are duplicated and delayed. The logs must stay identical.
 func TestDuplicatedRequestsAndResponses(t *testing.T) {
 	testRule(t, mutanttest.WithoutPositionCheck, func(site *manualSite) string {
