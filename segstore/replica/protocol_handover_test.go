@@ -58,6 +58,41 @@ func TestRecoveringLeaderTruncatesNoFollower(t *testing.T) {
 	}
 }
 
+// This is the exception only-disk-lied. A's disk loses two committed records, and A then leads as the only in-sync
+// replica. B returns with them. To B, records above its stored high watermark look like the uncommitted tail that any
+// crash leaves, so it truncates them. If it knows that A lacks a committed record, it keeps its whole log.
+func TestReturningReplicaKeepsOnlyKnownCommits(t *testing.T) {
+	for _, c := range []struct {
+		storedHW int64
+		wantEnd  int64
+		wantErr  error
+	}{
+		{storedHW: 1, wantEnd: 1},
+		{storedHW: 2, wantEnd: 3, wantErr: ErrDiverged},
+	} {
+		t.Run(fmt.Sprintf("stored high watermark %d", c.storedHW), func(t *testing.T) {
+			site := newManualSite(t)
+			site.elect(A, []metadata.NodeID{A, B}, A, B)
+			site.replicate(3, A, B)
+			site.recovering = true
+			site.gateways[A].log.truncate(1)
+			site.gateways[B].storedHW = c.storedHW
+			site.cutPower(A)
+			site.cutPower(B)
+			site.state.LeaderEpoch++
+			site.state.ELR = []metadata.NodeID{B}
+			site.elect(A, []metadata.NodeID{A}, A, B)
+
+			if err := site.fetch(A, B).Err; !errors.Is(err, c.wantErr) {
+				t.Errorf("B's fetch: %v, want %v", err, c.wantErr)
+			}
+			if end := site.gateways[B].log.EndOffset(); end != c.wantEnd {
+				t.Errorf("B's log ends at %d, want %d", end, c.wantEnd)
+			}
+		})
+	}
+}
+
 // Leader A cannot read the records that its followers request. They stay in the ISR as long as they keep
 // fetching.
 func TestUnreadableLeaderKeepsFollowersInSync(t *testing.T) {
