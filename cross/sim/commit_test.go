@@ -18,6 +18,7 @@ type entry struct {
 	acks       metadata.Acks
 	epoch      int32                 // on a follower, the leader epoch of the fetch
 	truncation *replica.FollowerStep // nil for an append
+	deleted    []storedBatch         // for a reset, the leader's journal.deleted
 	done       func(base, end int64, err error)
 
 	// The results of the operation.
@@ -58,10 +59,11 @@ func (g *gateway) applyEntry(e *entry) (base, end int64, err error) {
 		if err := g.part.AdmitTruncation(e.truncation); err != nil {
 			return 0, 0, err
 		}
+		g.s.check.checkTruncation(g, e.truncation)
 		if e.truncation.Reset {
 			g.s.count("log resets")
 			g.resetting = true
-			log.reset(e.truncation.Offset)
+			log.reset(e.truncation.Offset, e.deleted)
 		} else {
 			g.s.count("truncations")
 			log.truncate(e.truncation.Offset)
@@ -72,6 +74,9 @@ func (g *gateway) applyEntry(e *entry) (base, end int64, err error) {
 	h, err := batch.ParseHeader(e.bytes)
 	if err != nil {
 		return 0, 0, err
+	}
+	if g.s.isDisabled(WithoutSequencesAfterUnclean) && g.s.check.uncleanEpoch > 0 {
+		h.Producer = batch.NoProducer
 	}
 	var epoch int32
 	if e.leads {
@@ -134,7 +139,7 @@ func (g *gateway) sync(entries []entry) {
 
 // repeatLastBatch delivers the leader's newest batch to it again, as the network may do at any time.
 func (g *gateway) repeatLastBatch() {
-	if log := &g.disk.log; log.LastEpoch() == g.part.LeaderEpoch() {
+	if log := &g.disk.log; len(log.batches) > 0 && log.LastEpoch() == g.part.LeaderEpoch() {
 		g.produce(log.batches[len(log.batches)-1].bytes, metadata.AcksAll, func(int64, error) {})
 	}
 }

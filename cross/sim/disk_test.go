@@ -60,9 +60,11 @@ type storedBatch struct {
 type journal struct {
 	start   int64
 	batches []storedBatch
-	end     int64      // log end offset as of the last sync
-	before  *logState  // state before the commit in progress; nil if there is none
-	steps   []logState // state after each operation of that commit
+	deleted []storedBatch // the batches below start, which only the checker reads, except for lastExpired
+	resetAt int64         // offset of the last reset; the log knows no epochs below it
+	end     int64         // log end offset as of the last sync
+	before  *logState     // state before the commit in progress; nil if there is none
+	steps   []logState    // state after each operation of that commit
 
 	truncating bool // that commit is a truncation or reset
 }
@@ -71,13 +73,18 @@ type journal struct {
 type logState struct {
 	start   int64
 	batches []storedBatch
+	deleted []storedBatch
+	resetAt int64
 }
 
 func (j *journal) StartOffset() int64    { return j.start }
 func (j *journal) EndOffset() int64      { return j.end }
 func (j *journal) UnsyncedOffset() int64 { return endOf(j.start, j.batches) }
 func (j *journal) state() logState {
-	return logState{j.start, j.batches[:len(j.batches):len(j.batches)]}
+	return logState{j.start, slices.Clip(j.batches), j.deleted, j.resetAt}
+}
+func (j *journal) restore(s logState) {
+	j.start, j.batches, j.deleted, j.resetAt = s.start, s.batches, s.deleted, s.resetAt
 }
 func (j *journal) find(offset int64) int {
 	i, _ := slices.BinarySearchFunc(j.batches, offset, func(b storedBatch, o int64) int {
@@ -91,6 +98,26 @@ func (j *journal) find(offset int64) int {
 	})
 	return i
 }
+
+// hasSynced reports whether the log has synced a batch, even if it has deleted it since.
+func (j *journal) hasSynced(b *storedBatch) bool {
+	if b.base < j.start {
+		return slices.ContainsFunc(j.deleted, func(d storedBatch) bool { return b.position().is(&d) })
+	}
+	i := j.find(b.base)
+	return b.next <= j.end && i < len(j.batches) && b.position().is(&j.batches[i])
+}
+
+// continueFrom gives a log that was just reset the history of a leader's log that starts at the same offset. There is
+// nothing to fetch below that offset, even if an unclean election has changed those batches.
+func (j *journal) continueFrom(leader *journal) {
+	if j.LastEpoch() < 0 && j.start == leader.start {
+		j.deleted = leader.deleted
+	}
+}
+
+// history returns all batches from offset 0 on, including the deleted ones.
+func (j *journal) history() []storedBatch { return slices.Concat(j.deleted, j.batches) }
 
 // lost reports whether the disk has lost the batch at offset.
 func (j *journal) lost(offset int64) bool {
@@ -109,7 +136,16 @@ func (j *journal) LastEpoch() int32 {
 	if n := len(j.batches); n > 0 {
 		return j.batches[n-1].epoch
 	}
-	return -1
+	return j.lastExpired()
+}
+
+// lastExpired returns the epoch of the batch before the log's start, or -1 if this log never had that batch. A
+// segstore.Log remembers that epoch too.
+func (j *journal) lastExpired() int32 {
+	if j.start == j.resetAt {
+		return -1
+	}
+	return j.deleted[len(j.deleted)-1].epoch
 }
 
 func (j *journal) EndOffsetForEpoch(epoch int32) (int32, int64) {
@@ -117,6 +153,9 @@ func (j *journal) EndOffsetForEpoch(epoch int32) (int32, int64) {
 		if b := &j.batches[i]; b.epoch <= epoch {
 			return b.epoch, b.next
 		}
+	}
+	if last := j.lastExpired(); last >= 0 && last <= epoch {
+		return last, j.start
 	}
 	return -1, -1
 }
@@ -147,19 +186,20 @@ func (j *journal) truncate(to int64) {
 	for n > 0 && j.batches[n-1].next > to {
 		n--
 	}
-	j.steps = append(j.steps, logState{j.start, j.batches[:n:n]})
+	j.steps = append(j.steps, logState{j.start, j.batches[:n:n], j.deleted, j.resetAt})
 	j.truncating = true
 }
 
-func (j *journal) reset(at int64) {
-	j.steps = append(j.steps, logState{start: at})
+// reset empties the log. deleted holds the leader's batches below at.
+func (j *journal) reset(at int64, deleted []storedBatch) {
+	j.steps = append(j.steps, logState{start: at, deleted: deleted, resetAt: at})
 	j.truncating = true
 }
 
 // synced completes a commit.
 func (j *journal) synced() {
 	if j.truncating {
-		j.start, j.batches = j.steps[0].start, j.steps[0].batches
+		j.restore(j.steps[0])
 	}
 	j.before, j.end = nil, j.UnsyncedOffset()
 }
@@ -175,7 +215,7 @@ func (j *journal) crash(l *loop, keep bool) (lost bool) {
 		if n := l.random.IntN(len(j.steps) + 1); n > 0 {
 			remaining = j.steps[n-1]
 		}
-		j.start, j.batches = remaining.start, remaining.batches
+		j.restore(remaining)
 	}
 	j.before, j.end = nil, j.UnsyncedOffset()
 	return end != j.end
@@ -188,6 +228,7 @@ func (j *journal) expire(to int64) {
 		i++
 	}
 	if i > 0 {
+		j.deleted = slices.Concat(j.deleted, j.batches[:i])
 		j.start, j.batches = j.batches[i-1].next, j.batches[i:]
 	}
 }

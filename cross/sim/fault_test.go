@@ -169,6 +169,7 @@ func (s *Simulation) replaceDisk(g *gateway) bool {
 	}
 	g.crash(true)
 	s.disksLost = true
+	s.check.recordDestroyed(&g.disk.log)
 	g.newDisk()
 	process := g.process
 	s.after(s.randomBetween(100*time.Millisecond, 5*time.Second), func() {
@@ -204,7 +205,8 @@ func (s *Simulation) cutFor(cut func(a, b int) bool) {
 }
 
 // expire deletes old batches from this replica. It keeps batches that are above the high watermark, are not
-// covered by the stored producer table, or may be resent.
+// covered by the stored producer table, or may be resent. Real retention can't know the last, so a retry of a batch
+// that has already expired is not simulated.
 func (g *gateway) expire() bool {
 	if g.part == nil || !g.up || g.disk.log.before != nil {
 		return false
@@ -213,6 +215,7 @@ func (g *gateway) expire() bool {
 	before := log.start
 	if to := min(g.part.HighWatermark(), g.disk.producersEnd, g.s.check.resendOffset()); to > log.start {
 		log.expire(log.start + g.s.random.Int64N(to-log.start+1))
+		g.s.check.recordDrained(log.deleted)
 	}
 	return log.start > before
 }

@@ -38,8 +38,9 @@ func (g *gateway) fetch() {
 	g.later(fetchTimeout, again)
 	g.s.request(g, to, func() {
 		to.serve(node, incarnation, r, g.s.now+fetchWait, func(a replica.FetchedPartition) {
+			deleted := to.disk.log.deleted
 			g.s.reply(to, g, process, func() {
-				g.handleFetched(r, a, again)
+				g.handleFetched(r, a, deleted, again)
 			})
 		})
 	})
@@ -52,6 +53,9 @@ func (g *gateway) serve(node metadata.NodeID, incarnation uint64, r replica.Fetc
 		return
 	}
 	a, read, fx := g.part.Fetch(g.s.now, node, incarnation, &r)
+	if a.Err == nil && r.LastEpoch < 0 {
+		g.s.byID(node).disk.log.continueFrom(&g.disk.log)
+	}
 	g.applyEffects(fx)
 	if read && g.disk.log.lost(r.Offset) {
 		a.Records = g.s.findBatch(r.Offset)
@@ -65,8 +69,9 @@ func (g *gateway) serve(node metadata.NodeID, incarnation uint64, r replica.Fetc
 	g.later(30*time.Millisecond, func() { g.serve(node, incarnation, r, until, reply) })
 }
 
-// handleFetched handles a fetch response and calls again once its batches are on disk.
-func (g *gateway) handleFetched(request replica.FetchPartition, a replica.FetchedPartition, again func()) {
+// handleFetched handles a fetch response and calls again once its batches are on disk. deleted holds the
+// leader's batches below a.LogStart.
+func (g *gateway) handleFetched(request replica.FetchPartition, a replica.FetchedPartition, deleted []storedBatch, again func()) {
 	if g.part == nil {
 		return
 	}
@@ -83,7 +88,7 @@ func (g *gateway) handleFetched(request replica.FetchPartition, a replica.Fetche
 	switch {
 	case step.Truncate || step.Reset:
 		g.s.trace("%s truncates: %+v of %s", g.name, step, describeLog(&g.disk.log))
-		g.submit(entry{truncation: &step, done: func(_, _ int64, _ error) { again() }})
+		g.submit(entry{truncation: &step, deleted: deleted, done: func(_, _ int64, _ error) { again() }})
 	case step.Records != nil:
 		g.appendFetched(&step, again)
 	case step.Err != nil:
@@ -116,7 +121,7 @@ const divergedTimeout = 3 * time.Second
 // false until divergedTimeout has passed.
 func (g *gateway) orphanLog(reason error) bool {
 	s := g.s
-	if !s.MayDiverge && s.partitionState().Unclean == 0 {
+	if !s.check.mayHaveDiverged(&g.disk.log) {
 		s.violate("D", "%s: %v", g.name, reason)
 		return true
 	}
@@ -128,7 +133,7 @@ func (g *gateway) orphanLog(reason error) bool {
 	}
 	s.count("orphaned logs")
 	s.trace("%s orphans its log: %v", g.name, reason)
-	s.check.recordOrphaned(&g.disk.log)
+	s.check.recordOrphaned(g)
 	g.crash(false) // the simplest way to drop all references to the old log
 	g.disk.emptyLog()
 	g.boot()

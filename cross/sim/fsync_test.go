@@ -57,11 +57,28 @@ func TestIgnoredFsyncRegressionSeeds(t *testing.T) {
 	seeds := []uint64{
 		835005528, 835009257, // the faulty disk lost a truncation, and with it the batches that replaced its tail
 		835004153, // a diverged replica restarted, and its old high watermark replaced the committed batches
+		1319,      // an eligible replica orphaned its log, and was then elected; see excuseOrphaned
 	}
 	for _, r := range runAll(seeds, ignoredFsync) {
 		if r.Violation != nil {
 			t.Errorf("seed %d: %s", r.Seed, r.Violation)
 		}
+	}
+}
+
+// In this seed, the other in-sync replica stays down until it is fenced. The faulty disk then leads alone, and the
+// others truncate the batches that it has lost. The checker must accept that, but only as guarantees.OnlyDiskLied.
+// TestReturningReplicaKeepsOnlyKnownCommits in segstore/replica shows it step by step.
+func TestFaultyDiskLeadsAlone(t *testing.T) {
+	const seed = 692265090
+	o := ignoredFsyncOnly(seed)
+	o.Detect, o.MayDiverge = 8*time.Second, true
+	r := Run(seed, o, nil)
+	if r.Violation != nil {
+		t.Fatal(r.Violation)
+	}
+	if r.Counts["batches lost: "+string(guarantees.OnlyDiskLied)] == 0 {
+		t.Errorf("no batch was lost, so the seed no longer shows the exception: %v", r.Counts)
 	}
 }
 

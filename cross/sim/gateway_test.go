@@ -98,8 +98,9 @@ func (g *gateway) crash(powerCut bool) {
 		s.count("crashes that lost unsynced batches")
 	}
 	if powerCut && g.ignoresFsync() {
+		before := g.disk.log
 		g.disk.loseCommits(&s.loop)
-		s.check.excuseLostSyncs()
+		s.check.recordRollback(&before, &g.disk.log)
 	}
 	s.trace("%s dies, power cut %v: log %s", g.name, powerCut, describeLog(&g.disk.log))
 }
@@ -154,6 +155,10 @@ func (g *gateway) apply(img *metadata.Image) {
 	if p != nil && !p.IsReplica(g.id) {
 		p = nil
 	}
+	if p != nil && g.s.isDisabled(WithoutUncleanEpoch) {
+		p = new(p.Clone())
+		p.UncleanEpoch = 0
+	}
 	if g.part == nil && p != nil {
 		g.open()
 	}
@@ -194,7 +199,7 @@ func (g *gateway) open() {
 		producers = replica.NewProducers()
 	}
 	g.part.SetProducers(g.observe(producers))
-	if g.s.check.unclean || g.s.check.uncleanEpoch > 0 {
+	if g.s.check.unclean || c.log.LastEpoch() < g.s.check.uncleanEpoch {
 		g.checked = g.part.HighWatermark() // batches below it may have been lost
 	}
 }

@@ -140,7 +140,7 @@ func (g *gateway) produce(bytes []byte, acks metadata.Acks, reply func(int64, er
 	response := func(base int64, err error) {
 		if err == nil {
 			h, _ := batch.ParseHeader(bytes)
-			g.s.check.batchAccepted(g, h.BaseTimestamp)
+			g.s.check.batchAccepted(g, h.BaseTimestamp, base)
 		}
 		reply(base, err)
 	}

@@ -158,7 +158,8 @@ func (s *Simulation) decide() {
 }
 
 // electUncleanly simulates an operator who forces an unclean election once the partition has been leaderless
-// for a while, provided that the options allow it or a disk was lost.
+// for a while, provided that the options allow it or a disk was lost. After the faults, that would hide a partition
+// that is stuck, so the operator then acts only if no complete replica is left.
 func (s *Simulation) electUncleanly() {
 	p := s.partitionState()
 	if p == nil || p.Leader != metadata.NoNode || s.outage.firstUID > 0 {
@@ -170,6 +171,9 @@ func (s *Simulation) electUncleanly() {
 		timeout = 6 * time.Second
 	}
 	if (!s.Unclean && !s.disksLost) || s.now-s.leaderSeen <= timeout {
+		return
+	}
+	if s.faultsEnded > 0 && s.hasCompleteSurvivor() {
 		return
 	}
 	ends := map[metadata.NodeID]metadata.LogEnd{}
