@@ -7,6 +7,10 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"cistern/gossip/base/await"
 )
 
 // packets returns the total packets per second that the gateways send during span.
@@ -131,46 +135,56 @@ func TestLostHeartbeat(t *testing.T) {
 	})
 }
 
-// Measures the time until both other gateways declare an unresponsive one dead. It varies, because probes are
-// random, so the limit for the mean is lower than that for a single run.
+// Measures the time until all other gateways declare an unresponsive one dead. It varies, because probes are
+// random, so the limit for the mean is lower than that for a single run. The failures are spread over the pause between
+// an idle site's probes, whose end would otherwise hide that a missed heartbeat has had no effect.
 func TestFailureDetectionTime(t *testing.T) {
+	const ms = time.Millisecond
 	for name, c := range map[string]struct {
-		busy bool
-		most time.Duration
-	}{"busy": {true, 1250 * time.Millisecond}, "idle": {false, 1400 * time.Millisecond}} {
-		c.most += Wired().ProbeTimeout // the last attempt to reach it: see confirm.go
+		profile       Profile
+		busy          bool
+		mean, longest time.Duration
+	}{
+		"busy":          {Wired(), true, 1350 * ms, 2100 * ms},
+		"idle":          {Wired(), false, 1500 * ms, 2100 * ms},
+		"busy on Wi-Fi": {Wifi(), true, 2300 * ms, 4000 * ms},
+		"idle on Wi-Fi": {Wifi(), false, 2450 * ms, 4000 * ms},
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			const times = 12
-			longest := 2*time.Second + Wired().ProbeTimeout
 			var all time.Duration
-			for range times {
+			for i := range time.Duration(times) {
 				synctest.Test(t, func(t *testing.T) {
-					took := detectionTime(t, c.busy)
-					if took > longest {
-						t.Errorf("an unresponsive gateway was declared dead after %s, want at most %s", took, longest)
+					took := detectionTime(t, c.profile, c.busy, i*allIdleProbeInterval/(times+1))
+					if took > c.longest {
+						t.Errorf("an unresponsive gateway was declared dead after %s, want at most %s", took, c.longest)
 					}
 					all += took
 				})
 			}
 			t.Logf("%s on average", all/times)
-			if all > times*c.most {
-				t.Errorf("an unresponsive gateway was declared dead after %s on average, want at most %s", all/times, c.most)
+			if all > times*c.mean {
+				t.Errorf("an unresponsive gateway was declared dead after %s on average, want at most %s", all/times, c.mean)
 			}
 		})
 	}
 }
 
-func detectionTime(t *testing.T, busy bool) time.Duration {
+// detectionTime disconnects one of three gateways, and returns the time until both others know.
+func detectionTime(t *testing.T, p Profile, busy bool, idleFor time.Duration) time.Duration {
 	t.Cleanup(func() { time.Sleep(time.Minute) }) // see inBubble
 	n, k := newMemoryNetwork(), newKey(t)
 	isBusy := func() bool { return busy }
-	a := n.start(t, Config{Name: "a", Key: k, Busy: isBusy})
-	b := n.start(t, Config{Name: "b", Key: k, Busy: isBusy, Join: []string{a.Addr()}})
-	c := n.start(t, Config{Name: "c", Key: k, Busy: isBusy, Join: []string{a.Addr()}})
+	a := n.start(t, Config{Name: "a", Key: k, Profile: p, Busy: isBusy})
+	b := n.start(t, Config{Name: "b", Key: k, Profile: p, Busy: isBusy, Join: []string{a.Addr()}})
+	c := n.start(t, Config{Name: "c", Key: k, Profile: p, Busy: isBusy, Join: []string{a.Addr()}})
 	b.seesState("c", Alive)
 	c.seesState("b", Alive)
 	time.Sleep(startupPeriod)
+	if !busy {
+		time.Sleep(idleFor)
+	}
 	start := time.Now()
 	n.setCut(a.Addr(), true)
 	b.seesState("a", Dead)
@@ -190,4 +204,25 @@ func TestLeaveTime(t *testing.T) {
 		}
 		all[0].seesState("c", Left)
 	})
+}
+
+// memberlist has a default for each of these, so a site would still work without one, only with other timings.
+func TestProfileReachesMemberlist(t *testing.T) {
+	want := Profile{
+		ProbeInterval: 1, ProbeTimeout: 2, IndirectChecks: 11, SuspicionMult: 12, SuspicionMaxMult: 13, MaxAwareness: 14,
+		GossipInterval: 3, GossipNodes: 15, GossipToTheDead: 4, RetransmitMult: 16, PushPullInterval: 5, StreamTimeout: 6, ReclaimTime: 7,
+	}
+	m, err := New(Config{Name: "a", Bind: "127.0.0.1:0", Profile: want, network: &memoryHost{memoryNetwork: newMemoryNetwork()}})
+	await.NoError(t, err)
+	defer m.Close()
+	c := m.memberlistConfig()
+	got := Profile{
+		ProbeInterval: c.ProbeInterval, ProbeTimeout: c.ProbeTimeout, IndirectChecks: c.IndirectChecks,
+		SuspicionMult: c.SuspicionMult, SuspicionMaxMult: c.SuspicionMaxTimeoutMult, MaxAwareness: c.AwarenessMaxMultiplier,
+		GossipInterval: c.GossipInterval, GossipNodes: c.GossipNodes, GossipToTheDead: c.GossipToTheDeadTime, RetransmitMult: c.RetransmitMult,
+		PushPullInterval: c.PushPullInterval, StreamTimeout: c.TCPTimeout, ReclaimTime: c.DeadNodeReclaimTime,
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("memberlist's settings (-want +got):\n%s", diff)
+	}
 }
