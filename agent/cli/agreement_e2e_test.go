@@ -113,12 +113,13 @@ func (a *agreementSite) decode(text string) (v any) {
 	return withoutTimes(v)
 }
 
-// withoutTimes removes the fields that change by themselves.
+// withoutTimes removes the fields that change by themselves. That includes the times of past events, which each request
+// derives anew from the monotonic clock, to within some nanoseconds.
 func withoutTimes(v any) any {
 	switch v := v.(type) {
 	case map[string]any:
 		maps.DeleteFunc(v, func(key string, _ any) bool {
-			return strings.Contains(key, "second") || slices.Contains([]string{"process", "storage", "board", "seen", "since", "time", "rate", "report"}, key)
+			return strings.Contains(key, "second") || slices.Contains([]string{"process", "storage", "board", "seen", "since", "published", "time", "rate", "report"}, key)
 		})
 		for key := range v {
 			v[key] = withoutTimes(v[key])
