@@ -69,7 +69,7 @@ func TestUnresponsiveLeaderIsReplaced(t *testing.T) {
 		most   time.Duration // upper bound on the time until another gateway takes over
 	}{
 		{"gossip", 950 * time.Millisecond, time.Second},
-		{"raft only", 0, maxLeaderSilence + 4*Wired().Heartbeat},
+		{"raft only", 0, 7 * time.Second},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -105,8 +105,31 @@ func TestLeaderWithClosedConnectionsIsReplaced(t *testing.T) {
 		delete(s.nodes, old)
 		t.Cleanup(n.stop)
 		s.leader()
-		if took := time.Since(began); took > 4*Wired().Heartbeat {
-			t.Errorf("%s was replaced after %s, want at most %s", old, took, 4*Wired().Heartbeat)
+		if took := time.Since(began); took > 2*time.Second {
+			t.Errorf("%s was replaced after %s, want at most 2s", old, took)
+		}
+	})
+}
+
+// While the network is down, all elections fail. The next one is soon after its return, whenever that is.
+func TestLeaderSoonAfterOutage(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newFormedSite(t, names(3)...)
+		setDown := func(down bool, state gossip.State) {
+			for _, name := range names(3) {
+				s.net.isolate(name, down)
+				s.see(name, state, s.others(name)...)
+			}
+		}
+		for outage := 10 * time.Second; outage < 20*time.Second; outage += 1300 * time.Millisecond {
+			setDown(true, gossip.Dead)
+			time.Sleep(outage)
+			setDown(false, gossip.Alive)
+			began := time.Now()
+			s.leader()
+			if took := time.Since(began); took > 3*time.Second {
+				t.Errorf("after an outage of %s, the election took %s, want at most 3s", outage, took)
+			}
 		}
 	})
 }

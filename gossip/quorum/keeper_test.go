@@ -170,3 +170,17 @@ func TestProposeWithoutASite(t *testing.T) {
 		}
 	})
 }
+
+// No event marks the end of a delay in controller.Policy, yet the keeper acts within a second of it.
+func TestDelayedDecisionIsOnTime(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newFormedSite(t, names(3)...)
+		restarted := s.others(s.settledLeader())[0]
+		began := time.Now()
+		s.set(restarted, func(m *gossip.Member) { m.Meta.Incarnation = 0 }) // it never registers
+		s.await("the fence", func() bool { return len(s.fenced()) == 1 })
+		if took := time.Since(began); took < 10*time.Second || took > 11100*time.Millisecond {
+			t.Errorf("%s was fenced after %s, want 10s to 11.1s", restarted, took)
+		}
+	})
+}
