@@ -153,6 +153,37 @@ func TestBackoff(t *testing.T) {
 	m.check()
 }
 
+// Whatever the error was, one success ends its effects: the window is full again, and the next backoff is the shortest.
+func TestSuccessEndsBackoff(t *testing.T) {
+	for _, failure := range []error{replica.ErrNoLeader, replica.ErrNotLeader, replica.ErrNotEnoughReplicas, replica.ErrUnreachable} {
+		m := newReliableModel(t)
+		failAll := func() {
+			for _, a := range slices.Clone(m.inFlight()) {
+				m.reply(a, failure)
+			}
+		}
+		for range 2 * MaxInFlight {
+			m.submit()
+		}
+		for range 10 {
+			failAll()
+			m.sleep(time.Second)
+			if n := len(m.inFlight()); n != 1 {
+				t.Fatalf("%v: %d batches in flight a second after the error, want 1", failure, n)
+			}
+		}
+		m.reply(m.inFlight()[0], nil)
+		if n := len(m.inFlight()); n != MaxInFlight {
+			t.Errorf("%v: %d batches in flight after a success, want %d", failure, n, MaxInFlight)
+		}
+		failAll()
+		m.sleep(20 * time.Millisecond)
+		if len(m.inFlight()) == 0 {
+			t.Errorf("%v: nothing was resent 20ms after the next error", failure)
+		}
+	}
+}
+
 // The new leader does not know the producer ID, and the previous one has not responded yet. The batch does not wait for
 // it, and counts as a possible duplicate. A leader that keeps reporting the gap gets a backoff.
 func TestGapWhilePreviousLeaderIsUnresponsive(t *testing.T) {

@@ -103,9 +103,9 @@ func TestFetchBackoffStartsOver(t *testing.T) {
 	})(t)
 }
 
-// A follower leaves the ISR once it has lacked a record for MaxReplicaLag, and no sooner.
+// A follower leaves the ISR once it has lacked a record for 2 s, and no sooner. PUBACKs wait that long for one that hangs.
 func TestWhoStaysInISR(t *testing.T) {
-	const step = DefaultMaxReplicaLag / 10
+	const maxLag, step = 2 * time.Second, 200 * time.Millisecond
 	for name, c := range map[string]struct {
 		each        func(site *manualSite, i int)
 		leavesAfter time.Duration // 0 if it stays
@@ -122,11 +122,11 @@ func TestWhoStaysInISR(t *testing.T) {
 				site.fetch(A, C)
 			}
 		}, 0},
-		"silent": {func(site *manualSite, _ int) { site.replicate(1, A, B) }, DefaultMaxReplicaLag + step},
+		"silent": {func(site *manualSite, _ int) { site.replicate(1, A, B) }, maxLag + step},
 		"asking, but storing nothing": {func(site *manualSite, _ int) {
 			site.replicate(1, A, B)
 			site.respond(A, C, site.request(C))
-		}, DefaultMaxReplicaLag + step},
+		}, maxLag + step},
 	} {
 		t.Run(name, func(t *testing.T) {
 			site := newManualSite(t)
