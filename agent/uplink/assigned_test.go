@@ -59,7 +59,8 @@ func testFollowAssignments(t *testing.T, leader int32) {
 		image.Drains[p] = metadata.Drain{LeaderEpoch: leader, Epoch: 2, Cursor: []byte("another gateway's")}
 	}
 	step("the other gateway hands over", all(drainEpochs{leader, 2}), 0, 0)
-	step("the other gateway has stopped", all(drainEpochs{leader, 2}), handoverDelay, partitions)
+	step("the other gateway may still be stopping", all(drainEpochs{leader, 2}), drain.StopGrace-1, 0)
+	step("the other gateway has stopped", all(drainEpochs{leader, 2}), drain.StopGrace, partitions)
 	step("a new leader epoch", all(drainEpochs{leader + 1, 2}), handoverDelay, 0)
 	step("the drain of the previous epoch has stopped", all(drainEpochs{leader + 1, 2}), handoverDelay, partitions)
 }
@@ -92,6 +93,37 @@ func TestDrainStopsDuringWrite(t *testing.T) {
 		<-writing
 		site.drainsNothing.Store(true)
 		await.True(t, func() bool { return countDrains(drainer, 1) == 0 }, "the drain to stop")
+	})
+}
+
+// Run starts and stops a drain as soon as the metadata changes, not at its next periodic check.
+func TestAssignmentsTakeEffectAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := newStore(t, vfstest.NewPowerCut(), 1)
+		replicas := replica.NewManager(replica.Config{Store: store, Standalone: true})
+		quorum := standalone.New(standalone.Config{
+			Name: "a", Streams: store.Streams(), Epoch: func(metadata.PartitionID) int32 { return 1 }, PutStream: store.PutStream,
+			Apply: func(image *metadata.Image) { await.NoError(t, replicas.Apply(image)) },
+		})
+		await.NoError(t, replicas.Registered(standalone.Node, standalone.Incarnation))
+		await.NoError(t, replicas.Apply(quorum.Image()))
+		drainer, site := drain.New(drain.Config{State: store.State()}), new(fakeSite)
+		c := newCursors(Config{File: new(config.Config), Store: store, Site: site, Replicas: replicas, Quorum: quorum, Logger: slog.New(slog.DiscardHandler)})
+		c.drainer = drainer
+		var running sync.WaitGroup
+		t.Cleanup(running.Wait)
+		running.Go(func() { _ = c.Run(t.Context()) })
+
+		for i, want := range []int{0, 1, 0, 1} {
+			synctest.Wait()
+			site.drainsNothing.Store(want == 0)
+			_, err := quorum.Propose(t.Context(), metadata.Change{}) // any change has Run look at the site again
+			await.NoError(t, err)
+			synctest.Wait()
+			if got := countDrains(drainer, 1); got != want {
+				t.Errorf("after change %d: %d partitions are drained, want %d", i, got, want)
+			}
+		}
 	})
 }
 
