@@ -2,6 +2,7 @@ package agent
 
 import (
 	"fmt"
+	"log/slog"
 	"maps"
 	"os"
 	"reflect"
@@ -155,12 +156,15 @@ func withFiles(t *testing.T, options string) string {
 type structs map[string][]reflect.Value
 
 // structsOf opens a gateway, and closes it again so that nothing changes while it is inspected.
-func structsOf(t *testing.T, options string) structs {
+func structsOf(t *testing.T, options string, whileOpen ...func(*Agent)) structs {
 	t.Helper()
 	a := newAgent(t, withFiles(t, options))
 	a.started = time.Now()
 	a.process.Hangups = make(chan os.Signal)
 	await.NoError(t, a.open())
+	for _, f := range whileOpen {
+		f(a)
+	}
 	await.NoError(t, a.close())
 	all := structs{}
 	all.collect(reflect.ValueOf(a), map[reflect.Value]bool{})
@@ -299,6 +303,45 @@ func TestOptionsReachTheirParts(t *testing.T) {
 		"mqttsink.Config.Protocol":          client.V311,
 		"mqttsink.Config.KeepAlive":         63 * time.Second,
 	})
+}
+
+func TestLiveOptionsReachTheirParts(t *testing.T) {
+	const (
+		before = "[uplink.kafka]\nbrokers = ['127.0.0.1:1']\n"
+		after  = before + `
+[log]
+level = "debug"
+[uplink]
+linger = "47s"
+bytes_per_second = 48000
+daily_bytes = 490000
+schedule = ["01:00-02:00"]
+[[stream]]
+name = "mqtt"
+retention = "51h"
+retention_bytes = "52MiB"
+drop_undrained = true
+when_full = "drop_oldest"
+`
+	)
+	next := newAgent(t, after).config
+	structsOf(t, before, func(a *Agent) {
+		a.process.LogLevel = new(slog.LevelVar)
+		await.NoError(t, a.applyLive(t.Context(), a.config.WithLive(&next)))
+		if got := a.process.LogLevel.Level(); got != slog.LevelDebug {
+			t.Errorf("the log level is %s, want debug", got)
+		}
+		got, _ := a.store.Stream("mqtt")
+		want, _ := next.Stream("mqtt")
+		want.FirstTarget = got.FirstTarget
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("the stream in the journal (-want +got):\n%s", diff)
+		}
+		pacing := a.Status().Uplink.Pacing
+		if got, want := fmt.Sprint(pacing.BytesPerSecond, pacing.DailyBytes, pacing.Schedule), "48000 490000 [01:00-02:00]"; got != want {
+			t.Errorf("the uplink's limits are %s, want %s", got, want)
+		}
+	}).want(t, map[string]any{"drain.beat.interval": 47 * time.Second})
 }
 
 // otherConfigs are the types that configure a part, apart from those that are named Config.

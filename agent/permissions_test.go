@@ -3,13 +3,16 @@ package agent
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
+	paho "github.com/eclipse/paho.mqtt.golang"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -211,4 +214,49 @@ func TestWebUIPermissions(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Each MQTT listener applies its own ACL, or else that of [mqtt].
+func TestListenerPermissions(t *testing.T) {
+	t.Parallel()
+	a := newAgent(t, fmt.Sprintf(`
+[[mqtt.listener]]
+address = '127.0.0.2:0'
+acl_file = %q
+[[mqtt.listener]]
+address = '127.0.0.3:0'
+skip_acl = true
+[mqtt]
+password_file = %q
+acl_file = %q
+`, tempFile(t, "user anna\ntopic read south\n"), usersFile(t, "anna"), tempFile(t, "user anna\ntopic read north\n")))
+	run(t, a)
+	addresses := strings.Fields(a.awaitMQTT(t))
+	for i, want := range [][]string{{"north"}, {"south"}, {"north", "south"}} {
+		c := paho.NewClient(paho.NewClientOptions().AddBroker("tcp://" + addresses[i]).SetUsername("anna").SetPassword("secret").SetProtocolVersion(4))
+		connect := c.Connect()
+		connect.Wait()
+		await.NoError(t, connect.Error())
+		subscribe := c.SubscribeMultiple(map[string]byte{"north": 0, "south": 0}, nil).(*paho.SubscribeToken)
+		subscribe.Wait()
+		c.Disconnect(0)
+		granted := subscribe.Result()
+		maps.DeleteFunc(granted, func(_ string, code byte) bool { return code != 0 })
+		if got := slices.Sorted(maps.Keys(granted)); !slices.Equal(got, want) {
+			t.Errorf("listener %d grants %v, want %v", i, got, want)
+		}
+	}
+}
+
+// The listeners recheck their connected clients only when the revision changes.
+func TestEditOfAnyACLChangesRevision(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		serverACL, listenerACL := tempFile(t, "topic read a\n"), tempFile(t, "topic read b\n")
+		a := open(t, fmt.Sprintf("acl_file = %q\n[mqtt]\nacl_file = %q\n", listenerACL, serverACL))
+		for name, path := range map[string]string{"the ACL of [mqtt]": serverACL, "the listener's ACL": listenerACL} {
+			before := a.access.Revision()
+			await.NoError(t, os.WriteFile(path, []byte("# nobody\n"), 0o600))
+			await.True(t, func() bool { return a.access.Revision() > before }, "a new revision after an edit of %s", name)
+		}
+	})
 }
