@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -71,6 +72,42 @@ func TestIdleSink(t *testing.T) {
 		time.Sleep(time.Hour)
 		if refreshes.Hits() > 12 || handshakes.Hits() > 0 {
 			t.Errorf("got %d Metadata requests and %d new connections in an hour, want at most 12 and none", refreshes.Hits(), handshakes.Hits())
+		}
+	})
+}
+
+// The wait after an outage depends on the length of that outage, not on earlier ones.
+func TestResumesSoonAfterOutage(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c, log := fakeTopic(t, 1)
+		var network sinktest.Network
+		var down atomic.Bool
+		dial := c.dial
+		c.dial = func(ctx context.Context, protocol, address string) (net.Conn, error) {
+			if down.Load() {
+				return nil, syscall.ECONNREFUSED
+			}
+			return dial(ctx, protocol, address)
+		}
+		g := c.gateway(setup{wrap: network.Wrap}, log)
+		g.AwaitDrained(nil, log)
+		for _, step := range []struct{ outage, most time.Duration }{
+			{time.Minute, 6 * time.Second},
+			{200 * time.Millisecond, time.Second},
+			{time.Minute, 6 * time.Second},
+			{200 * time.Millisecond, time.Second},
+		} {
+			down.Store(true)
+			network.Cut()
+			appendReadings(t, log, 1, 0)
+			time.Sleep(step.outage)
+			down.Store(false)
+			began := time.Now()
+			g.AwaitDrained(nil, log)
+			if took := time.Since(began); took > step.most {
+				t.Errorf("after an outage of %s, the record took %s, want at most %s", step.outage, took, step.most)
+			}
+			time.Sleep(time.Minute)
 		}
 	})
 }
