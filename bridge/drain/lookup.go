@@ -508,6 +508,7 @@ func (l *lookup) searchAfterLoss(ctx context.Context, found *lookupResult, d dou
 	}
 	found.unknown = l.isPartial(s) && found.Position < until
 	if found.unknown {
+		found.InDoubt = true // a later lookup may find them after all, and let retention delete them
 		l.reportUnknown(found, until)
 	}
 	return nil
