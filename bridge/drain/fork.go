@@ -52,7 +52,7 @@ func (c *checkpoint) newFork(previous *checkpoint, end int64, log Log) *fork {
 		return nil
 	}
 	f.Omissions = slices.DeleteFunc(slices.Clone(previous.Ledger.Omissions), func(o status.Omission) bool { return o.To <= f.At })
-	reachedBeyond := previous.Live.From >= end || max(previous.Live.Position, previous.Live.Mask.To) > end
+	reachedBeyond := previous.Live.From >= end || max(previous.Live.reached(), previous.Live.Mask.To) > end
 	switch {
 	case previous.isUnused() && previous.Fork.At == f.At:
 		// Another leader with the same short log came in between and did nothing. Only its fork has what was cut off.
@@ -184,6 +184,7 @@ func (f *fork) join(below []flowState, to Target) []flowState {
 		// The rest's cursor is valid only if it is ahead, and the front is complete under the same producer ID.
 		// Otherwise the flow continues from the front's, and a lookup must find out what was sent beyond it.
 		if front.Position < f.At || rest.Position <= f.At || rest.Producer != front.Producer {
+			front.Skip = max(front.Skip, rest.Skip)
 			rest.Cursor = front.Cursor
 			rest.InDoubt = true
 		}
