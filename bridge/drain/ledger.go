@@ -16,7 +16,7 @@ const (
 	maxBranches     = 4
 )
 
-// ledger is the stored part of a [status.Ledger]. It influences what is sent only through partition.areDeadLettered and
+// ledger is the stored part of a [status.Ledger]. It influences what is sent only through partition.areOmitted and
 // LastTarget. Its slices are never modified in place, so copies can share them.
 type ledger struct {
 	Destinations []status.Destination `msgpack:"to,omitempty"`
@@ -169,14 +169,14 @@ func (p *partition) noteOmission(reason status.OmissionReason, from, to int64) {
 	p.ledger.omit(reason, from, to)
 }
 
-// areDeadLettered reports whether the ledger proves that all of the offsets [from, to) were dead-lettered. An omission
-// that was merged with distant ones does not.
-func (p *partition) areDeadLettered(from, to int64) bool {
+// areOmitted reports whether the ledger proves that all of the offsets [from, to) were omitted for good. An omission
+// that was merged with distant ones does not, and another replica may still have dropped records.
+func (p *partition) areOmitted(from, to int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.ContainsFunc(p.ledger.Omissions, func(o status.Omission) bool {
 		isExact := o.Records == o.To-o.From
-		return o.Reason == status.OmittedDeadLettered && isExact && o.Overlap(from, to) == to-from
+		return o.Reason != status.OmittedDropped && isExact && o.Overlap(from, to) == to-from
 	})
 }
 

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"cistern/bridge/status"
 	"cistern/gossip/base/chans"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
@@ -343,6 +344,9 @@ func (f *flow) leaveDeletedTopic(ctx context.Context, l *lookup) error {
 	}
 	f.reportMovedOrphan()
 	front := f.fromStart(r)
+	if front.Position > r.Position { // retention has passed the cursor, and that gap is yet to be counted
+		front.Position = f.firstUndrained(front.Position, status.OmittedDropped)
+	}
 	if l.isPartial(s) {
 		l.reportUnknown(&lookupResult{flowState: front}, max(r.Position, f.doubtScope(r.Producer, l.up).end))
 	}
@@ -385,11 +389,11 @@ func (l *lookup) scanNewTopic(ctx context.Context, r *flowState) (scanResult, er
 
 // fromStart returns r reset to an unopened range that starts at its first stored record.
 //
-// It leaves out the dead letters before r.Base, which the upstream never had. They would be queued twice, and the records
-// after them would get a producer ID that no other copy of the log derives.
+// It leaves out the records that were omitted before r.Base. Skipped ones would be sent, dead letters would be queued twice,
+// and the records after them would get a producer ID that no other copy of the log derives.
 func (p *partition) fromStart(r flowState) flowState {
 	r.Position = min(max(r.From, p.log.StartOffset()), r.End)
-	if r.Position < r.Base && p.areDeadLettered(r.Position, r.Base) {
+	if r.Position < r.Base && p.areOmitted(r.Position, r.Base) {
 		r.Position = min(r.Base, r.End)
 	}
 	r.Fresh = true
@@ -462,6 +466,9 @@ func (f *flow) checkDrained(ctx context.Context, l *lookup, intactBelow int64) e
 		return cmp.Or(f.resend(lost, f.from), errResendOlder)
 	}
 	f.retainFrom(math.MaxInt64)
+	if f.kind == Backfill && f.oldest() != f { // the live flow has found the loss first
+		return errResendOlder
+	}
 	return nil
 }
 
