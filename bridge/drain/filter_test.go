@@ -45,6 +45,9 @@ func (s *simulation) skipTopic(topic string, from, to int64) error {
 		for o := max(from, k.first); o < min(to, k.next); o++ {
 			if id := (recordID{k.history, o}); string(modelTopic(o)) == topic {
 				s.missing[id] = true // the filter may be stored even if the write fails
+				if _, ok := s.causes.filteredAt[id]; !ok {
+					s.causes.filteredAt[id] = s.broker.losses
+				}
 				if err == nil {
 					s.broker.unwanted[id] = lastEpoch
 				}
@@ -66,7 +69,6 @@ func (s scenario) mustSkip(topic string) {
 // were counted.
 func (s scenario) finishWith(wanted func(offset int64, topic string) bool) {
 	s.t.Helper()
-	s.plan.images, s.plan.losses = false, false // enables checkStrict
 	s.finish(0, 0)
 	var want, got []int64
 	for o := range s.log.hw {
@@ -243,7 +245,6 @@ func TestDeletedRecordsBehindUnsavedPosition(t *testing.T) {
 				if got, want := after.Counts.Skipped.Records, before.Counts.Skipped.Records; got != want {
 					t.Errorf("%d records count as skipped, want %d", got, want)
 				}
-				s.plan.images, s.plan.losses = false, false // enables the check of the ledger
 				if err := s.check(); err != nil {
 					t.Error(err)
 				}

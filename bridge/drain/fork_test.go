@@ -262,7 +262,7 @@ func TestGapBeforeFork(t *testing.T) {
 			if c.image {
 				s.siteState.durable = s.image.checkpoint
 			}
-			s.log.drop(10)
+			s.dropBelow(10)
 			s.leadWithShortLog(c.logEnd)
 			s.finish(c.duplicates, c.reported)
 		})
@@ -296,4 +296,20 @@ func TestUnknownRecordsBeyondSeveralForks(t *testing.T) {
 			s.finish(40, 40)
 		})
 	}
+}
+
+// A leader that lacks the last of the skipped records must not undo their skip.
+func TestSkipBeyondFork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScenario(t, false)
+		s.setUplink(false)
+		s.boot()
+		for range 3 {
+			s.publish(10)
+		}
+		s.skipTo(20)
+		s.endAll()
+		s.leadWithShortLog(10)
+		s.finishWith(func(offset int64, _ string) bool { return offset >= 20 })
+	})
 }

@@ -585,6 +585,9 @@ func TestUpstreamRestoredWhileLastRecordIsDamaged(t *testing.T) {
 				s.drain(10)
 				s.drain(10)
 				s.log.batches[1].lost, s.log.batches[1].onReplica = true, onReplica
+				if !onReplica {
+					s.noteGone(s.log.batches[1], s.savedOffset())
+				}
 				restore()
 				s.othersWrite(1)
 				s.publish(10)
@@ -673,14 +676,9 @@ func TestSkipDoesNotSurviveUncleanElection(t *testing.T) {
 		s.publish(5)
 		s.publish(5)
 		s.boot()
-		for _, k := range s.log.batches {
-			s.allowMissing(k)
-		}
-		if _, err := s.current().drainer.Skip(t.Context(), testPartition, 10, "a test", false); err != nil {
-			t.Fatal(err)
-		}
+		s.skipTo(10)
 		s.endAll()
-		s.log.truncate(5)
+		s.electUnclean(5)
 		s.publish(8)
 		s.boot()
 		if err := errors.Join(s.drainRemaining(), s.check()); err != nil {
@@ -1012,5 +1010,35 @@ func TestDeletedRecordsWereUnknown(t *testing.T) {
 		if r, _ := decodeCheckpoint(s.siteState.durable); r.Counts.Gaps.Records > 0 {
 			t.Errorf("%d records count as missed, want none", r.Counts.Gaps.Records)
 		}
+	})
+}
+
+// Records that retention has deleted before they were sent are counted, even if the topic is recreated meanwhile.
+func TestTopicRecreatedAfterGap(t *testing.T) {
+	forEachTopology(t, "", func(t *testing.T, s scenario) {
+		s.boot()
+		s.drain(10)
+		s.setUplink(false)
+		s.publish(10)
+		s.publish(10)
+		s.dropBelow(20)
+		s.lose(true)
+		s.finishWith(func(offset int64, _ string) bool { return offset >= 20 })
+	})
+}
+
+// A recreated topic does not receive the records that an operator has skipped.
+func TestTopicRecreatedAfterSkip(t *testing.T) {
+	forEachTopology(t, "", func(t *testing.T, s scenario) {
+		s.boot()
+		s.drain(10)
+		s.setUplink(false)
+		s.publish(20)
+		s.skipTo(20)
+		if err := s.drainRemaining(); err != nil {
+			t.Fatal(err)
+		}
+		s.lose(true)
+		s.finishWith(func(offset int64, _ string) bool { return offset < 10 || offset >= 20 })
 	})
 }

@@ -40,11 +40,13 @@ type broker struct {
 	searchFrom     map[int64]int64   // Cursor.UpstreamOffset at each producer's last lookup
 	dropped        []brokerBatch     // listed while unreplicated, and then lost in a failover
 	untraceable    map[recordID]bool // see markUntraceable
-	lost           map[recordID]bool // records that it had stored, and then lost
+	lost           map[recordID]bool // records that it has lost after a gateway could have taken them for replicated
+	losses         int               // number of times it has lost such records, or its topic
 	imageBacklog   map[recordID]bool // undrained records of the disk image that was restored last
 	forgotten      map[recordID]bool // see markForgotten
 	brokerLimits   brokerLimits
 	inflation      int // extra bytes that each gateway batch appears to have
+	othersBytes    int // bytes that other sites have written
 	fetched        int // bytes that lookups have read
 
 	producerTTL time.Duration          // a producer expires when its last record reaches this age
@@ -71,6 +73,7 @@ type brokerBatch struct {
 	first     int32      // first sequence number
 	records   []recordID // nil for a batch from another site
 	origin    origin     // zero for a batch from another site
+	overtakes bool       // sent by the live flow of a gateway with live_first
 	base, end int64      // its offsets
 	bytes     int
 	timestamp int64 // the highest one
@@ -91,6 +94,9 @@ func (br *broker) append(a brokerBatch, count int64) brokerBatch {
 	br.log, br.end = append(br.log, a), a.end
 	if !br.lagging {
 		br.hw = br.end
+	}
+	if a.records == nil {
+		br.othersBytes += a.bytes
 	}
 	br.remember(a)
 	return a
@@ -121,7 +127,7 @@ func (br *broker) produce(id int64, r *request) (int64, error) {
 		br.busy--
 		return -1, &Error{Kind: Retry, Reason: "NOT_ENOUGH_REPLICAS", Err: errors.New("too few replicas")}
 	}
-	a := brokerBatch{id: id, first: r.sequence, origin: r.origin, bytes: len(r.b) + br.inflation, timestamp: h.MaxTimestamp}
+	a := brokerBatch{id: id, first: r.sequence, origin: r.origin, overtakes: r.overtakes, bytes: len(r.b) + br.inflation, timestamp: h.MaxTimestamp}
 	if a.records, err = br.check(r.b, &h); err != nil {
 		return -1, err
 	}
@@ -173,19 +179,25 @@ func (br *broker) disconnect() {
 // both a restore from a backup and the election of a follower.
 func (br *broker) truncate(to int64) {
 	br.disconnect()
+	hasLost := false
 	for _, a := range br.log {
 		for _, r := range a.records { // an earlier loss does not excuse that of a resent record
 			delete(br.untraceable, r)
 			br.dropped = slices.DeleteFunc(br.dropped, func(old brokerBatch) bool { return old.records[len(old.records)-1] == r })
 		}
-		if a.end > to {
+		seemedSafe := a.end <= br.hw || br.quirks.hidesLogEnd
+		if a.end > to && seemedSafe {
 			for _, r := range a.records {
 				br.lost[r] = true
+				hasLost = true
 			}
 		}
 		if a.end > max(to, br.hw) && a.listedAt > 0 {
 			br.dropped = append(br.dropped, a)
 		}
+	}
+	if hasLost {
+		br.losses++
 	}
 	br.log = slices.DeleteFunc(br.log, func(a brokerBatch) bool { return a.end > to })
 	br.end, br.ids = 0, map[int64]*producer{}

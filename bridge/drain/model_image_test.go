@@ -35,10 +35,12 @@ func (s *simulation) markRolledBack() {
 	}
 }
 
-// areNumberedDifferently reports whether the flows of two batches start at different offsets because the original
-// has dropped records, or ranges were merged.
+// areNumberedDifferently reports whether the flows of two batches differ because the original has dropped records, or ranges
+// were merged. Flows that start at the same offset can differ only in a recreated topic: the original has passed a gap
+// there, whereas the image starts after it.
 func (s *simulation) areNumberedDifferently(original, again brokerBatch) bool {
-	if original.flowStart() == again.flowStart() {
+	mayDifferAtSameStart := s.broker.topics > 0 && original.id != again.id
+	if original.flowStart() == again.flowStart() && !mayDifferAtSameStart {
 		return false
 	}
 	for r := range s.missing {
@@ -49,6 +51,17 @@ func (s *simulation) areNumberedDifferently(original, again brokerBatch) bool {
 		}
 	}
 	return slices.Contains(s.mergedAt, min(original.flowStart(), again.flowStart()))
+}
+
+// isHiddenFromImage reports whether the original of a restored image has sent a record after omitting others, and so with
+// a producer ID that the image may not derive (case 1 of disk-rolled-back).
+func (s *simulation) isHiddenFromImage(r recordID) bool {
+	return slices.ContainsFunc(s.broker.log, func(a brokerBatch) bool {
+		if a.origin.disk == s.seed || !slices.Contains(a.records, r) {
+			return false
+		}
+		return s.missing[s.log.recordIn(r.history, a.flowStart()-1)]
+	})
 }
 
 // hasOvertaken reports whether the original sent its batch ahead of an older flow, which the image then continued. In

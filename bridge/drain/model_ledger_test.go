@@ -44,8 +44,8 @@ func (br *broker) checkIDs(b []byte, sink *modelSink) {
 	}
 }
 
-// checkLedger checks that the ledger accounts for every record that has not arrived, and for no more than were allowed
-// to. The log must have a single history.
+// checkLedger checks that the ledger accounts for every record of the current history that has not arrived, and for no more
+// than were allowed to be omitted.
 func (s *simulation) checkLedger(seen map[recordID]int) error {
 	stored := s.siteState.lazy
 	if stored == nil {
@@ -54,23 +54,30 @@ func (s *simulation) checkLedger(seen map[recordID]int) error {
 	l, _ := Ledger(stored, s.log.view(-1), s.log.hw, Cluster{})
 	left := slices.Clone(l.Omissions)
 	slices.SortFunc(left, func(a, b status.Omission) int { return int(a.To - b.To) })
-	for offset := s.siteState.first; offset < s.log.hw; offset++ {
-		if seen[recordID{0, offset}] > 0 {
-			if !slices.ContainsFunc(l.Destinations, func(d status.Destination) bool { return d.Overlaps(offset, offset+1) }) && len(l.Destinations) < maxDestinations {
-				return fmt.Errorf("offset %d has arrived, but the destinations are %+v", offset, l.Destinations)
-			}
+	for offset := s.first; offset < s.log.hw; offset++ {
+		r := s.log.recordAt(offset)
+		covers := func(o status.Omission) bool { return o.Overlap(offset, offset+1) > 0 }
+		countsAsOmitted := s.mayBeOmitted(r, seen) && slices.ContainsFunc(l.Omissions, covers)
+		if seen[r] > 0 && !countsAsOmitted && !hasDestination(l, offset) {
+			return fmt.Errorf("offset %d has arrived, but the destinations are %+v", offset, l.Destinations)
+		}
+		if !s.mustBeOmitted(r, seen) {
 			continue
 		}
-		i := slices.IndexFunc(left, func(o status.Omission) bool { return o.Records > 0 && o.Overlap(offset, offset+1) > 0 })
-		if i < 0 {
+		i := slices.IndexFunc(left, func(o status.Omission) bool { return o.Records > 0 && covers(o) })
+		// skipped: after a loss upstream, the lowest count applies, and retention may prevent the second pass.
+		mayBeUncounted := s.recounts(r) > 0 && (slices.ContainsFunc(left, covers) || s.causes.gone[r])
+		switch {
+		case i >= 0:
+			left[i].Records--
+		case !mayBeUncounted:
 			return fmt.Errorf("offset %d has not arrived, but the omissions are %+v", offset, l.Omissions)
 		}
-		left[i].Records--
 	}
 	for _, o := range l.Omissions {
 		allowed := int64(0)
 		for offset := o.From; offset < o.To; offset++ {
-			if s.missing[recordID{0, offset}] {
+			if s.mayBeOmitted(s.log.recordAt(offset), seen) {
 				allowed++
 			}
 		}
@@ -79,4 +86,10 @@ func (s *simulation) checkLedger(seen map[recordID]int) error {
 		}
 	}
 	return nil
+}
+
+// hasDestination reports whether the ledger says where an offset went, or may have had to forget that.
+func hasDestination(l status.Ledger, offset int64) bool {
+	covers := func(d status.Destination) bool { return d.Overlaps(offset, offset+1) }
+	return slices.ContainsFunc(l.Destinations, covers) || len(l.Destinations) == maxDestinations
 }

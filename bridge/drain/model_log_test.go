@@ -37,11 +37,35 @@ type siteLog struct {
 	hw, end int64
 	epoch   int32
 	history int32
-	deleted *logBatch // the last batch before start, whose epoch the log still knows; may be nil
+	forks   []historyFork // where each history after the first one starts
+	deleted *logBatch     // the last batch before start, whose epoch the log still knows; may be nil
 	views   []*view
 
 	keepsUndrained bool // retention deletes drained records, and no others
 }
+
+// historyFork is the start of a history, which shares the offsets below at with its parent.
+type historyFork struct {
+	parent int32
+	at     int64
+}
+
+// startHistory starts a history that continues parent at the end of the log. The caller holds s.mu.
+func (s *siteLog) startHistory(parent int32) {
+	s.forks = append(s.forks, historyFork{parent, s.end})
+	s.history++
+}
+
+// recordIn returns the record that a history has at an offset, even if it has been deleted since.
+func (s *siteLog) recordIn(history int32, offset int64) recordID {
+	for history > 0 && offset < s.forks[history-1].at {
+		history = s.forks[history-1].parent
+	}
+	return recordID{history, offset}
+}
+
+// recordAt returns the record at an offset of the current history.
+func (s *siteLog) recordAt(offset int64) recordID { return s.recordIn(s.history, offset) }
 
 // logBatch is a batch of a siteLog.
 type logBatch struct {
@@ -106,7 +130,7 @@ func (s *siteLog) truncate(to int64) {
 		s.end, s.batches = s.batches[last].first, s.batches[:last]
 	}
 	s.hw = min(s.hw, s.end)
-	s.history++
+	s.startHistory(s.history)
 	s.epoch++
 }
 

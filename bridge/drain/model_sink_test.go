@@ -95,7 +95,7 @@ func (s *modelSink) connect(opts OpenOptions) (*modelSender, Upstream, error) {
 		s.c.reject--
 		return nil, Upstream{}, errCut
 	}
-	w := &modelSender{c: s.c, gateway: s, start: s.c.starts, old: opts.Old}
+	w := &modelSender{c: s.c, gateway: s, start: s.c.starts, old: opts.Old, flow: opts.Flow}
 	return w, Upstream{Target: s.c.target(s.topic), Reader: modelReader{w}, ReaderFor: w.readerFor, ProducerExpiry: s.c.producerTTL / 2}, nil
 }
 
@@ -175,6 +175,7 @@ type modelSender struct {
 	gateway *modelSink
 	start   int // broker.starts when it connected
 	id      int64
+	flow    Flow
 	old     bool // opened with [OpenOptions.Old]
 	queue   []*request
 	held    []*request   // not written yet; see isSerial
@@ -188,6 +189,7 @@ type request struct {
 	next           int64 // the offset after the batch
 	sequence       int32
 	origin         origin
+	overtakes      bool // see brokerBatch
 	sent           time.Time
 	done           func(int64, error)
 	reached        bool // the broker has handled it
@@ -223,6 +225,7 @@ func (m *modelSender) Send(b []byte, h *batch.Header, sequence int32, done func(
 		m.c.checkIDs(b, m.gateway)
 	}
 	r := &request{b: b, next: h.NextOffset(), sequence: sequence, origin: m.gateway.origin, done: done}
+	r.overtakes = m.flow == Live && r.origin.order == OrderLiveFirst
 	switch {
 	case m.broken || m.gateway.dead || m.hasLostLease():
 		m.held = append(m.held, r)

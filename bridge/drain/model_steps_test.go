@@ -22,7 +22,7 @@ const modelSteps = 60
 func newSimulation(t *testing.T, seed uint64, m mutants) *simulation {
 	rng := rand.New(rand.NewPCG(seed, 4))
 	w := &simulation{t: t, number: seed, rng: rng, mutants: m, log: &siteLog{}, siteState: &siteState{}, seed: 1,
-		missing: map[recordID]bool{}, reported: map[recordID]bool{}}
+		missing: map[recordID]bool{}, causes: newCauses(), reported: map[recordID]bool{}, late: map[recordID]bool{}}
 	w.broker = &broker{logf: w.logf, ids: map[int64]*producer{}, poison: map[recordID]string{}, producerTTL: 24 * time.Hour,
 		searchFrom: map[int64]int64{}, untraceable: map[recordID]bool{}, lost: map[recordID]bool{}, forgotten: map[recordID]bool{},
 		unwanted: map[recordID]int32{}, entries: map[string]lease.Entry{}, brokerLimits: newBrokerLimits(rng)}
@@ -372,7 +372,7 @@ func (s *simulation) stepTakeover() {
 	s.log.epoch++
 	s.log.mu.Unlock()
 	if s.plan.retention || s.plan.skips {
-		s.end(n, true) // see DESIGN.md, known limits: gaps while another gateway drains
+		s.end(n, true) // stale-drainer: it would never learn of a gap
 	}
 	s.restart()
 }
@@ -500,8 +500,33 @@ func (s *simulation) stepRetention() {
 	if !s.plan.retention || s.log.hw == s.log.start {
 		return
 	}
-	for _, k := range s.log.drop(s.log.start + s.rng.Int64N(s.log.hw-s.log.start+1)) {
-		s.allowMissing(k)
+	s.dropBelow(s.log.start + s.rng.Int64N(s.log.hw-s.log.start+1))
+}
+
+// dropBelow lets retention delete the batches below an offset, even if they are not drained.
+func (s *simulation) dropBelow(offset int64) {
+	saved := s.savedOffset()
+	for _, k := range s.log.drop(offset) {
+		s.noteGone(k, saved)
+	}
+}
+
+// savedOffset returns the offset that the drain has passed according to the durable checkpoint.
+func (s *simulation) savedOffset() int64 {
+	s.siteState.mu.Lock()
+	defer s.siteState.mu.Unlock()
+	saved, _ := DrainedOffset(s.siteState.durable, s.log.view(-1)) // 0 if there is no checkpoint
+	return saved
+}
+
+// noteGone notes a batch that the log has lost, whether or not it was drained. saved is the result of savedOffset.
+func (s *simulation) noteGone(k logBatch, saved int64) {
+	s.allowMissing(k)
+	for o := k.first; o < k.next; o++ {
+		s.causes.gone[recordID{k.history, o}] = true
+		if o >= saved {
+			s.causes.unsaved[recordID{k.history, o}] = true
+		}
 	}
 }
 
@@ -515,13 +540,14 @@ func (s *simulation) allowMissing(k logBatch) {
 }
 
 func (s *simulation) stepDiskLoss() {
+	saved := s.savedOffset()
 	s.log.mu.Lock()
 	defer s.log.mu.Unlock()
 	if n := len(s.log.batches); s.plan.retention && n > 0 {
 		k := &s.log.batches[s.rng.IntN(n)]
 		if k.next <= s.log.hw {
 			k.lost = true
-			s.allowMissing(*k)
+			s.noteGone(*k, saved)
 		}
 	}
 }
@@ -552,9 +578,18 @@ func (s *simulation) stepUnclean() {
 	}
 	s.broker.senders = nil
 	s.broker.mu.Unlock()
-	s.log.truncate(s.log.start + s.rng.Int64N(s.log.hw-s.log.start+1))
+	s.electUnclean(s.log.start + s.rng.Int64N(s.log.hw-s.log.start+1))
 	for range s.rng.IntN(4) {
 		s.stepAppend()
+	}
+}
+
+// electUnclean truncates the log, and notes the acknowledged records that it loses.
+func (s *simulation) electUnclean(to int64) {
+	history, hw := s.log.history, s.log.hw
+	s.log.truncate(to)
+	for o := s.log.end; o < hw; o++ {
+		s.causes.abandoned = append(s.causes.abandoned, s.log.recordIn(history, o))
 	}
 }
 
@@ -590,17 +625,25 @@ func (s *simulation) stepPause() {
 }
 
 func (s *simulation) stepSkip() {
-	n := s.current()
-	if !s.plan.skips || n == nil || s.log.hw == s.log.start {
+	if !s.plan.skips || s.current() == nil || s.log.hw == s.log.start {
 		return
 	}
-	to := s.log.start + s.rng.Int64N(s.log.hw-s.log.start+1)
+	s.skipTo(s.log.start + s.rng.Int64N(s.log.hw-s.log.start+1))
+}
+
+// skipTo skips the records below an offset.
+func (s *simulation) skipTo(to int64) {
+	n := s.current()
 	if s.log.keepsUndrained { // from an unsaved position, the skip also covers drained records that are deleted
 		s.allowMissing(logBatch{next: s.log.start})
 	}
 	for _, k := range s.log.batches {
 		k.next = min(k.next, to)
 		s.allowMissing(k) // the skip may be stored even if it fails
+	}
+	cursor, _ := n.drainer.Cursor(testPartition)
+	for o := cursor; o < to; o++ {
+		s.causes.skipped[s.log.recordAt(o)] = true
 	}
 	ctx, cancel := context.WithTimeout(s.t.Context(), 5*time.Second)
 	defer cancel()
@@ -625,7 +668,7 @@ func (s *simulation) stepImage() {
 	if s.siteState.lazy != nil {
 		s.siteState.durable, s.siteState.lazy = s.siteState.lazy, nil // an image also captures unsynced writes
 	}
-	s.image = image{slices.Clone(s.log.batches), s.log.start, s.log.hw, s.log.end, s.log.epoch, s.siteState.durable, s.order}
+	s.image = image{slices.Clone(s.log.batches), s.log.start, s.log.hw, s.log.end, s.log.epoch, s.log.history, s.siteState.durable, s.order, s.causes.abandoned}
 }
 
 // stepRestoreImage restores the disk from the image. Records that were stored after the image was taken and
@@ -639,7 +682,7 @@ func (s *simulation) stepRestoreImage() {
 	nextGeneration := (i.epoch/metadata.EpochGap + 1) * metadata.EpochGap
 	s.log.mu.Lock()
 	s.log.batches, s.log.start, s.log.hw, s.log.end, s.log.epoch = slices.Clone(i.batches), i.start, i.hw, i.end, nextGeneration
-	s.log.history++
+	s.log.startHistory(i.history)
 	s.log.mu.Unlock()
 	s.siteState.mu.Lock()
 	s.siteState.durable, s.siteState.lazy = i.checkpoint, nil
@@ -651,8 +694,9 @@ func (s *simulation) stepRestoreImage() {
 		s.broker.mu.Unlock()
 	}
 	s.order = i.order
-	s.seed++  // the site starts a new cluster generation
-	s.start() // before new records are stored
+	s.causes.abandoned = slices.Clone(i.abandoned) // the counts are restored too
+	s.seed++                                       // the site starts a new cluster generation
+	s.start()                                      // before new records are stored
 }
 
 // imageBacklog returns the records that the image has not drained.
@@ -679,6 +723,7 @@ func (s *simulation) lose(newTopic bool) {
 		keep := int64(0)
 		if i := s.rng.IntN(len(br.log) + 1); newTopic {
 			br.topics++
+			br.losses++
 		} else if i > 0 {
 			keep = br.log[i-1].end
 		}

@@ -52,20 +52,23 @@ type simulation struct {
 	image     image         // an older image of the disk; see stepImage
 	seed      int64         // [ProducerSession.Seed] of the site's log
 	number    uint64        // the random seed of the test
+	first     int64         // the offset at which the drain starts: that of the log, when a gateway last found no checkpoint
 
 	order   Order
 	topic   int           // for gateways started from now on; see broker.target
 	limiter *pace.Limiter // for gateways started from now on; may be nil
 	plan    plan
 	missing map[recordID]bool // records that are allowed to be missing upstream
-	started int               // number of gateways started so far
+	causes  causes
+	started int // number of gateways started so far
 
 	traceMu    sync.Mutex
 	trace      uint64            // sum of the hashes of all steps, lookups and requests, with their times; those of one instant have no order
 	reported   map[recordID]bool // records that a gateway has reported as possible duplicates
 	rolledBack map[recordID]bool // see markRolledBack
 	duplicates int               // number of records that have arrived more than once
-	unknown    []Range           // the reports with DoubtUnknown
+	late       map[recordID]bool // records that a gateway has reported for any reason, including that they are resent
+	unknown    []Range           // the reports with DoubtUnknown that the upstream gave no cause for
 }
 
 // plan selects the kinds of events for a random seed.
@@ -94,9 +97,10 @@ type plan struct {
 type image struct {
 	batches        []logBatch
 	start, hw, end int64
-	epoch          int32
+	epoch, history int32
 	checkpoint     []byte
 	order          Order
+	abandoned      []recordID // see causes
 }
 
 // isOvertakenBy reports whether a checkpoint has a live_first split within the image's records. The image
@@ -123,7 +127,6 @@ type siteState struct {
 	stored        bool      // failed writes take effect anyway
 	disowned      bool      // the last synced write took effect, but its gateway believes that it failed
 	crash         crashPoint
-	first         int64 // first offset of the drain
 }
 
 // crashPoint is the write at which a gateway crashes. Its later writes have no effect.
@@ -229,9 +232,6 @@ func (g *simGateway) PutSync(_ string, b []byte) error {
 	}
 	fails := failing || dead
 	s.disowned = fails
-	if r, err := decodeCheckpoint(b); err == nil && s.durable == nil {
-		s.first = append(append(r.Drained, r.Older...), r.Live)[0].From
-	}
 	if g.w.image.isOvertakenBy(b) {
 		g.w.image = image{}
 	}
@@ -292,6 +292,9 @@ func (s *simulation) startWithLimit(limit int64) {
 	}
 	s.started++
 	n := &simGateway{w: s, sink: &modelSink{c: s.broker, leases: lease.NewLeases(), number: s.started, topic: s.topic, window: s.plan.window, mutants: s.mutants}, view: s.log.view(limit), done: make(chan struct{})}
+	if n.Get("") == nil {
+		s.first = n.view.StartOffset()
+	}
 	n.sink.log = n.view
 	n.sink.origin = origin{s.seed, s.order}
 	n.view.hidesEnd = s.mutants.earlySplit
@@ -336,19 +339,26 @@ func (s *simulation) startWithLimit(limit int64) {
 func (g *simGateway) onPossibleDuplicates(u status.InDoubtRange) {
 	s := g.w
 	s.logf("g%d reports offsets %d to %d: %s", g.sink.number, u.First, u.Last, u.Doubt)
+	offsets := Range{From: u.First, To: u.Last + 1}
+	s.broker.mu.Lock()
+	isUnexplained := u.Doubt == DoubtUnknown && !s.broker.mayBeUnknown(offsets)
+	s.broker.mu.Unlock()
 	s.traceMu.Lock()
 	defer s.traceMu.Unlock()
-	if u.Doubt == DoubtUnknown {
-		s.unknown = append(s.unknown, Range{From: u.First, To: u.Last + 1})
+	if isUnexplained {
+		s.unknown = append(s.unknown, offsets)
 	}
-	if u.Doubt == DoubtResent || s.mutants.silentResend { // DoubtResent is about ordering, not duplicates
+	if s.mutants.silentResend {
 		return
 	}
 	g.view.mu.Lock()
 	defer g.view.mu.Unlock()
 	for _, k := range g.view.batches {
 		for o := max(k.first, u.First); o < min(k.next, u.Last+1); o++ {
-			s.reported[recordID{k.history, o}] = true
+			s.late[recordID{k.history, o}] = true
+			if u.Doubt != DoubtResent { // which is about ordering, not duplicates
+				s.reported[recordID{k.history, o}] = true
+			}
 		}
 	}
 }
@@ -433,124 +443,6 @@ func (s *simulation) busySenders() (busy []*modelSender) {
 	return busy
 }
 
-// check checks that the upstream has every record exactly once, and each producer's records in order.
-func (s *simulation) check() error {
-	s.broker.mu.Lock()
-	defer s.broker.mu.Unlock()
-	if len(s.broker.violations) > 0 {
-		return errors.New(s.broker.violations[0])
-	}
-	s.markRolledBack()
-	seen := map[recordID]int{}
-	last := map[int64]int64{}
-	for _, a := range s.broker.log {
-		for _, r := range a.records {
-			seen[r]++
-			if before, ok := last[a.id]; ok && r.offset <= before && !s.mayRepeat(r) {
-				return fmt.Errorf("producer %d: got offset %d after %d", a.id, r.offset, before)
-			}
-			last[a.id] = r.offset
-		}
-	}
-	var untraceable int64
-	for r := range s.broker.untraceable {
-		if seen[r] == 0 {
-			s.missing[r] = true
-			untraceable++
-		}
-	}
-	twice, lost := []recordID{}, []recordID{}
-	for r, n := range seen {
-		s.duplicates += min(1, n-1)
-		if n > 1 && !s.mayRepeat(r) {
-			twice = append(twice, r)
-		}
-	}
-	for _, k := range s.log.batches {
-		for o := k.first; o < k.next; o++ {
-			if r := (recordID{k.history, o}); seen[r] == 0 && !s.missing[r] && (!k.lost || k.onReplica) {
-				lost = append(lost, r)
-			}
-		}
-	}
-	if len(twice)+len(lost) > 0 {
-		return fmt.Errorf("%d records lost %v, %d twice %v", len(lost), first(lost), len(twice), first(twice))
-	}
-	unexplained := slices.DeleteFunc(slices.Clone(s.unknown), s.hasLossAmongSkipped)
-	if len(unexplained) > 0 && !s.mayBeUnknown() && !s.plan.losses {
-		return fmt.Errorf("%d reports of unknown records, although the lookups could read the whole partition", len(unexplained))
-	}
-	return s.checkStrict(seen, untraceable)
-}
-
-// mayRepeat reports whether a record is allowed to arrive twice.
-func (s *simulation) mayRepeat(r recordID) bool {
-	return s.reported[r] || s.broker.forgotten[r] || s.rolledBack[r]
-}
-
-// hasLossAmongSkipped reports whether a broker that hides its log end has lost records of a range in which a filter
-// has skipped others. The drain then can't tell which ones it has lost (skipped in docs/reference/upstream.md).
-func (s *simulation) hasLossAmongSkipped(in Range) bool {
-	hasAny := func(records map[recordID]bool) bool {
-		for r := range records {
-			if in.From <= r.offset && r.offset < in.To {
-				return true
-			}
-		}
-		return false
-	}
-	return s.plan.filters && s.broker.quirks.hidesLogEnd && hasAny(s.broker.lost) && hasAny(s.missing)
-}
-
-// mayBeUnknown reports whether a lookup may be unable to read all that it needs.
-func (s *simulation) mayBeUnknown() bool {
-	return s.plan.shared || s.plan.expiry || s.broker.quirks.hidesProducers()
-}
-
-// checkStrict runs the additional checks that hold when there were no elections, image restores or upstream
-// losses: ordering across flows, and the counts of missing records.
-func (s *simulation) checkStrict(seen map[recordID]int, untraceable int64) error {
-	if s.plan.elections || s.plan.images || s.plan.losses {
-		return nil
-	}
-	before, arrived := int64(-1), map[recordID]bool{}
-	for _, a := range s.broker.log {
-		for _, r := range a.records {
-			if arrived[r] { // a reported duplicate
-				continue
-			}
-			if s.order == OrderStrict && !s.plan.changesOrder && r.offset <= before {
-				return fmt.Errorf("strict order: got offset %d after %d", r.offset, before)
-			}
-			before, arrived[r] = r.offset, true
-		}
-	}
-	r, err := decodeCheckpoint(s.siteState.durable)
-	if err != nil {
-		return err
-	}
-	n := r.Counts
-	// The drain starts at the offset where the log started when the cursor was first written.
-	missing, counted := s.log.hw-s.siteState.first-int64(len(seen)), n.Gaps.Records+n.DeadLettered.Records+n.Skipped.Records
-	mayMissListed := s.broker.quirks.hidesLogEnd && s.plan.retention                                           // upstream-lost-records
-	tooLow, tooHigh := counted+untraceable < missing && !mayMissListed, counted > missing && !s.mayBeUnknown() // unknown records count as missing if they are deleted locally
-	if s.plan.filters && s.plan.lags && s.broker.quirks.hidesLogEnd {                                          // such a broker loses drained ranges, whose skipped records are counted again
-		tooHigh = counted-n.Skipped.Records > missing && !s.mayBeUnknown()
-	}
-	if s.log.keepsUndrained && n.Gaps.Records > 0 {
-		return fmt.Errorf("retention has deleted only drained records, but the counts are %+v", n)
-	}
-	if !s.plan.skips && (tooLow || tooHigh) {
-		return fmt.Errorf("%d records did not arrive, but the counts are %+v", missing, n)
-	}
-	if s.broker.quirks.hidesLogEnd && s.plan.lags { // such a broker loses records, which the ledger must not explain
-		return nil
-	}
-	return s.checkLedger(seen)
-}
-
-func first(r []recordID) []recordID { return r[:min(len(r), 5)] }
-
 // TestModel runs drainers through random events and failures. CISTERN_DRAIN_SEEDS selects the random seeds: a
 // count such as "1000", a range such as "1000-2000", or a single seed such as "=17". If CISTERN_DRAIN_TWICE
 // is set, each seed runs twice and must behave identically.
@@ -579,10 +471,26 @@ func TestListedBatchIsLostAfterNewerRange(t *testing.T) {
 	}
 }
 
-// These runs reach exceptions that few seeds do: see broker.markForgotten, simulation.hasLossAmongSkipped and
-// simulation.markRolledBack.
+// With live_first, the live flow notices a loss while a newer range is being drained. The lost ranges must go first.
+func TestLostRangePrecedesRunningBackfill(t *testing.T) {
+	for _, seed := range []int{1329, 3122, 4032} {
+		if _, err := model(t, seed, mutants{}); err != nil {
+			t.Errorf("seed %d: %v", seed, err)
+		}
+	}
+}
+
+// A drained range is unknown, and is rewound. The next gateway finds it after all, and retention deletes it before that is
+// saved. A third one must not count it as a gap.
+func TestRewoundRangeIsFoundAndDeleted(t *testing.T) {
+	if _, err := model(t, 861569339, mutants{}); err != nil {
+		t.Error(err)
+	}
+}
+
+// These runs reach exceptions that few seeds do: see broker.markForgotten, simulation.markRolledBack and model_oracle_test.go.
 func TestRareExceptions(t *testing.T) {
-	for _, seed := range []int{461738925, 461729969, 461782467, 2023813, 2055292, 911581398} {
+	for _, seed := range []int{461738925, 461729969, 461782467, 2023813, 2055292, 911581398, 685841465, 2441, 5996, 13588, 15799, 35122, 37682} {
 		if _, err := model(t, seed, mutants{}); err != nil {
 			t.Errorf("seed %d: %v", seed, err)
 		}
