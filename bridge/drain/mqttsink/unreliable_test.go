@@ -29,6 +29,8 @@ type unreliableBroker struct {
 	until        time.Time // when current changes
 	// failed records, for each value, the length of accepted each time the broker failed it.
 	failed map[string][]int
+	// faults holds the length of accepted each time the broker gave no definite response to a message.
+	faults []int
 }
 
 // behavior returns the current fault, or "good".
@@ -77,7 +79,11 @@ func (b *unreliableBroker) behaviorFor(value string) string {
 }
 
 func (b *unreliableBroker) respond(p *packet.Publish) reply {
-	switch b.behaviorFor(string(p.Payload)) {
+	behavior := b.behaviorFor(string(p.Payload))
+	if topic := string(p.Topic); behavior != "good" || topic == "closing" || topic == "ignored" {
+		b.faults = append(b.faults, len(b.accepted))
+	}
+	switch behavior {
 	case "closes the connection", "unreachable":
 		return reply{end: true}
 	case "does not respond":
@@ -164,6 +170,7 @@ func drainToUnreliableBroker(t *testing.T, seed uint64) {
 func (b *unreliableBroker) compare(t *testing.T, g *sinktest.Gateway, logs []*sinktest.Log, times map[string]string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	b.checkRepeats(t)
 	var deadLetters []string
 	for _, l := range logs {
 		var want, got []string
@@ -199,5 +206,19 @@ func (b *unreliableBroker) compare(t *testing.T, g *sinktest.Gateway, logs []*si
 	}
 	if !slices.Equal(names, deadLetters) {
 		t.Errorf("dead-lettered: got %v, want %v", names, deadLetters)
+	}
+}
+
+// checkRepeats checks that a record has arrived again only if its previous copy was within a window of a fault
+// (at-least-once-upstream). The caller holds b.mu.
+func (b *unreliableBroker) checkRepeats(t *testing.T) {
+	previous := map[string]int{}
+	for i, m := range b.accepted {
+		before, isRepeat := previous[m.value]
+		previous[m.value] = i
+		isNear := func(fault int) bool { return fault <= i && max(fault-before, before-fault) <= windowSize }
+		if isRepeat && !slices.ContainsFunc(b.faults, isNear) {
+			t.Errorf("%q: messages %d and %d are the same record, without a fault near the first", m.value, before, i)
+		}
 	}
 }
