@@ -53,15 +53,9 @@ func (s *simulation) areNumberedDifferently(original, again brokerBatch) bool {
 	return slices.Contains(s.mergedAt, min(original.flowStart(), again.flowStart()))
 }
 
-// isHiddenFromImage reports whether the original of a restored image has sent a record after omitting others, and so with
-// a producer ID that the image may not derive (case 1 of disk-rolled-back).
-func (s *simulation) isHiddenFromImage(r recordID) bool {
-	return slices.ContainsFunc(s.broker.log, func(a brokerBatch) bool {
-		if a.origin.disk == s.seed || !slices.Contains(a.records, r) {
-			return false
-		}
-		return s.missing[s.log.recordIn(r.history, a.flowStart()-1)]
-	})
+// isSentByOriginal reports whether a record was sent from a disk that has since been restored from an image.
+func (s *simulation) isSentByOriginal(r recordID) bool {
+	return slices.ContainsFunc(s.broker.log, func(a brokerBatch) bool { return a.origin.disk != s.seed && slices.Contains(a.records, r) })
 }
 
 // hasOvertaken reports whether the original sent its batch ahead of an older flow, which the image then continued. In

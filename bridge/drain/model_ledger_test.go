@@ -70,7 +70,7 @@ func (s *simulation) checkLedger(seen map[recordID]int) error {
 		switch {
 		case i >= 0:
 			left[i].Records--
-		case !mayBeUncounted:
+		case !mayBeUncounted && !s.isMaskTruncated(r):
 			return fmt.Errorf("offset %d has not arrived, but the omissions are %+v", offset, l.Omissions)
 		}
 	}
@@ -92,4 +92,13 @@ func (s *simulation) checkLedger(seen map[recordID]int) error {
 func hasDestination(l status.Ledger, offset int64) bool {
 	covers := func(d status.Destination) bool { return d.Overlaps(offset, offset+1) }
 	return slices.ContainsFunc(l.Destinations, covers) || len(l.Destinations) == maxDestinations
+}
+
+// isMaskTruncated reports whether a filter has selected both a record and a later one that an election has truncated
+// (unclean-election). The ledger has only a count for the two, and keeps the lowest possible one.
+func (s *simulation) isMaskTruncated(r recordID) bool {
+	isFiltered := func(r recordID) bool { _, ok := s.causes.filteredAt[r]; return ok }
+	return isFiltered(r) && slices.ContainsFunc(s.causes.abandoned, func(later recordID) bool {
+		return isFiltered(later) && later.offset > r.offset && s.log.recordIn(later.history, r.offset) == r
+	})
 }

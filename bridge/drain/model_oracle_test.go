@@ -19,11 +19,13 @@ type causes struct {
 	unsaved    map[recordID]bool // gone before a durable cursor had passed them
 	skipped    map[recordID]bool // ahead of the cursor when an operator skipped past them
 	filteredAt map[recordID]int  // broker.losses when a filter first selected them
+	lacked     map[recordID]bool // missing from the log of a leader that led briefly
 	abandoned  []recordID        // acknowledged, and then truncated (unclean-election)
 }
 
 func newCauses() causes {
-	return causes{gone: map[recordID]bool{}, unsaved: map[recordID]bool{}, skipped: map[recordID]bool{}, filteredAt: map[recordID]int{}}
+	return causes{gone: map[recordID]bool{}, unsaved: map[recordID]bool{}, skipped: map[recordID]bool{},
+		filteredAt: map[recordID]int{}, lacked: map[recordID]bool{}}
 }
 
 // check checks a run that has drained all of its records.
@@ -242,9 +244,11 @@ func (s *simulation) mayBeOmitted(r recordID, seen map[recordID]int) bool {
 		return isFiltered || s.causes.gone[r]
 	case isFiltered && s.broker.quirks.hidesProducers(): // skipped: it was in flight, and no lookup can show that it arrived
 		return true
+	case s.causes.lacked[r] && r.offset < s.log.start: // only-disk-lied: the log no longer shows which leader was right
+		return true
 	}
-	// lookup-unknown, which is not reported for deleted records, or disk-rolled-back
-	return s.causes.unsaved[r] && (s.broker.hidesRecords() || s.isHiddenFromImage(r))
+	// lookup-unknown, which is not reported for deleted records. Or disk-rolled-back: an image needs them to find the original's.
+	return s.causes.unsaved[r] && (s.broker.hidesRecords() || s.isSentByOriginal(r))
 }
 
 // recounts returns how many more times the drain may have counted a record that a filter selects: once for each loss

@@ -265,9 +265,14 @@ func (m *modelSender) release(previous error) {
 	}
 }
 
-// deliverRequest delivers the next request of a sender to the broker.
+// deliverRequest delivers the next request of a sender to the broker. None takes longer than maxLinger, which leaves out
+// stale-drainer.
 func (m *modelSender) deliverRequest() bool {
 	for _, r := range m.queue {
+		if !r.reached && time.Since(r.sent) > maxLinger {
+			m.cut()
+			return false
+		}
 		if !r.reached {
 			r.reached = true
 			r.upstreamOffset, r.err = m.c.produce(m.id, r)

@@ -605,6 +605,9 @@ func (s *simulation) stepShortLeader() {
 		s.log = &siteLog{batches: slices.Clone(whole.batches), start: whole.start, deleted: whole.deleted, hw: whole.hw, end: whole.end, epoch: whole.epoch, keepsUndrained: whole.keepsUndrained}
 		s.log.truncate(whole.start + s.rng.Int64N(whole.end-whole.start+1))
 		s.logf("its log ends at %d", s.log.end)
+		for o := s.log.end; o < whole.end; o++ {
+			s.causes.lacked[whole.recordAt(o)] = true
+		}
 		s.restart()
 		for range s.rng.IntN(4) {
 			s.sleep(time.Second)

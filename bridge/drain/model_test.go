@@ -490,7 +490,8 @@ func TestRewoundRangeIsFoundAndDeleted(t *testing.T) {
 
 // These runs reach exceptions that few seeds do: see broker.markForgotten, simulation.markRolledBack and model_oracle_test.go.
 func TestRareExceptions(t *testing.T) {
-	for _, seed := range []int{461738925, 461729969, 461782467, 2023813, 2055292, 911581398, 685841465, 2441, 5996, 13588, 15799, 35122, 37682} {
+	for _, seed := range []int{461738925, 461729969, 461782467, 2023813, 2055292, 911581398, 685841465, 2441, 5996, 13588, 15799, 35122, 37682,
+		700012220, 700014065, 700019887, 700025284} {
 		if _, err := model(t, seed, mutants{}); err != nil {
 			t.Errorf("seed %d: %v", seed, err)
 		}
