@@ -546,6 +546,8 @@ func (f *flow) checkPosition(before Cursor) error {
 		f.counts.Abandoned.add(oneRange(n), 1)
 		f.store() // while the cursor is still beyond the end: the fork keeps that position for a replica that has the records
 		f.cursor.Position = f.end
+		f.cursor.Anchored = false // the anchor's record is not the one before this position, so comparing the two would show a loss
+		f.cursor.Horizon = max(f.cursor.Horizon, f.cursor.UpstreamOffset)
 		f.mu.Unlock()
 	}
 	if f.cursor.Position >= f.end {
