@@ -51,7 +51,9 @@ func (c *checkpoint) newFork(previous *checkpoint, end int64, log Log) *fork {
 	if _, earlierEnd := log.EndOffsetForEpoch(c.Live.LogEpoch - 1); earlierEnd > f.At {
 		return nil
 	}
-	f.Omissions = slices.DeleteFunc(slices.Clone(previous.Ledger.Omissions), func(o status.Omission) bool { return o.To <= f.At })
+	if end == f.At { // otherwise other records have replaced the omitted ones
+		f.Omissions = slices.DeleteFunc(slices.Clone(previous.Ledger.Omissions), func(o status.Omission) bool { return o.To <= f.At })
+	}
 	reachedBeyond := previous.Live.From >= end || max(previous.Live.reached(), previous.Live.Mask.To) > end
 	switch {
 	case previous.isUnused() && previous.Fork.At == f.At:
