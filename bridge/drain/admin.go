@@ -180,7 +180,8 @@ func (p *partition) skip(to int64) (s SkipResult, err error) {
 // Records that turn out to have arrived are subtracted from the skipped count.
 func (f *flow) finishSkip() error {
 	skip := f.cursor.Skip
-	sent := min(f.cursor.Position, skip) - min(f.skipFrom, skip)
+	from := max(f.skipFrom, f.skipStart(skip)) // the cursor may have moved back since
+	sent := max(0, min(f.cursor.Position, skip)-from)
 	counted := Tallies{Skipped: Tally{Records: -sent}}
 	if skip <= f.cursor.Position {
 		f.cursor.Skip = 0

@@ -180,6 +180,18 @@ func (p *partition) areOmitted(from, to int64) bool {
 	})
 }
 
+// skipStart returns where the skipped range that reaches offset to starts, or 0 if the ledger has none.
+func (p *partition) skipStart(to int64) int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, o := range p.ledger.Omissions {
+		if o.Reason == status.OmittedSkipped && o.Overlap(to-1, to) > 0 {
+			return o.From
+		}
+	}
+	return 0
+}
+
 // noteMasked is like noteOmission, for the records below end that the flow's mask has skipped.
 func (f *flow) noteMasked(end int64) {
 	f.mu.Lock()
