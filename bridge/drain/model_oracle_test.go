@@ -227,7 +227,9 @@ func (s *simulation) mustBeOmitted(r recordID, seen map[recordID]int) bool {
 	}
 	// unclean-election: once retention has deleted the start of a history, the log can't tell those records from the
 	// drained ones that had their offsets.
-	seemsDrained := func(other recordID) bool { return other.offset == r.offset && seen[other] > 0 }
+	seemsDrained := func(other recordID) bool {
+		return other.offset == r.offset && (seen[other] > 0 || s.broker.lost[other])
+	}
 	return !s.causes.gone[r] || !slices.ContainsFunc(s.causes.abandoned, seemsDrained)
 }
 

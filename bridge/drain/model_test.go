@@ -488,10 +488,32 @@ func TestRewoundRangeIsFoundAndDeleted(t *testing.T) {
 	}
 }
 
+// A broker serves no producer IDs, and a lease points beyond the end of a short log. The drain must not find and lose that
+// range in an endless loop.
+func TestLeaseBeyondShortLog(t *testing.T) {
+	if _, err := model(t, 132687371, mutants{}); err != nil {
+		t.Error(err)
+	}
+}
+
+// An election truncates skipped records, and short leaders follow. The ledger must not list the new records as skipped.
+func TestTruncatedOmissionDoesNotReturn(t *testing.T) {
+	if _, err := model(t, 132691014, mutants{}); err != nil {
+		t.Error(err)
+	}
+}
+
+// After a skip, the cursor moves back and then forward again. That must not lower the count of skipped records.
+func TestSkipIsCountedAfterRewind(t *testing.T) {
+	if _, err := model(t, 437914569, mutants{}); err != nil {
+		t.Error(err)
+	}
+}
+
 // These runs reach exceptions that few seeds do: see broker.markForgotten, simulation.markRolledBack and model_oracle_test.go.
 func TestRareExceptions(t *testing.T) {
 	for _, seed := range []int{461738925, 461729969, 461782467, 2023813, 2055292, 911581398, 685841465, 2441, 5996, 13588, 15799, 35122, 37682,
-		700012220, 700014065, 700019887, 700025284} {
+		700012220, 700014065, 700019887, 700025284, 437925613} {
 		if _, err := model(t, seed, mutants{}); err != nil {
 			t.Errorf("seed %d: %v", seed, err)
 		}
