@@ -100,6 +100,7 @@ func (p *process) waitingRecords() (n int) {
 
 // failPower signals a power failure, and cuts the power when the gateway's UPS is empty.
 func (g *gateway) failPower(holdUp time.Duration) {
+	g.process.isLosingPower = true
 	g.process.board.Events <- board.Event{Kind: board.PowerFailed, At: time.Now().Add(g.clockError)}
 	time.Sleep(holdUp)
 	g.crash(true)

@@ -109,6 +109,14 @@ func (s *site) check() {
 	}
 }
 
+// checkDrilledRecords is like check, for a run that has only had a drill.
+func (s *site) checkDrilledRecords() {
+	time.Sleep(defaultLinger + time.Second) // for the last messages
+	arrived := s.readStream()
+	s.checkExactlyOnceInOrder(arrived)
+	s.checkNoneLost(arrived)
+}
+
 // checkReplicas reads all replicas, as a scrub does. Once any damage has been repaired, their batches must be
 // identical byte for byte, regardless of what each one has repacked.
 func (s *site) checkReplicas() {

@@ -39,7 +39,7 @@ func (p *process) loadConfig() (c config.Config, dir *siteconfig.Dir, err error)
 		c, err = dir.Start(config.Sources{File: file})
 	}
 	// These are smaller than a config allows, so that a short run rolls and repacks segments.
-	c.Storage.MaxBytes = p.s.diskBytes
+	c.Storage.MaxBytes = p.g.diskBytes
 	c.Internal.SegmentBytes = p.s.segmentBytes()
 	return c, dir, err
 }
@@ -75,13 +75,16 @@ func (p *process) configFile() section {
 			join = append(join, other.address(gossipPort))
 		}
 		file["site"] = section{"key_file": keyFile, "gossip": g.address(gossipPort), "listen": g.address(sitePort),
-			"join": join, "mdns": false, "bootstrap_expect": len(s.gateways)}
+			"join": join, "mdns": false, "bootstrap_expect": len(s.gateways), "zone": "hall"}
 	}
 	return file
 }
 
 // timings shortens the controller's waits, so that leaders, drainers and replicas move during a run.
 func (s *site) timings() section {
+	if s.isReference {
+		return section{}
+	}
 	t := section{"rebalance_after": "5s", "drain_after": "2s", "drain_back_after": "3s"}
 	if len(s.gateways) > s.stream.Replicas {
 		t["replace_after"] = "8s"

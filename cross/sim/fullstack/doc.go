@@ -8,7 +8,8 @@
 //   - The journal is on vfstest.PowerCut. Other files, including Raft's, are real: they are slow and stall, but never fail or lose
 //     a write.
 //   - The upstream is kfake. There are no bridges. The board has no lines: the power-fail signal is put into its channel of events.
-//   - Disks and segments are smaller than a config allows, and the controller waits seconds instead of minutes (config_test.go).
+//   - Disks and segments are smaller than a config allows, and the controller waits seconds instead of minutes, except on the
+//     reference site of the drills (config_test.go).
 //   - Kafka clients and devices with QoS 2 call the write path directly. One device per gateway publishes over MQTT, or five
 //     in a run with write budgets.
 //   - The operator edits local configs, and never rolls out a site config.
@@ -21,6 +22,11 @@
 // every acknowledged record exactly once and in order, and all gateways must have the same batches and the
 // same table. The only exceptions are in exceptions_test.go, and they apply to individual records. The
 // assertions in gossip/base/invariant are enabled.
+//
+// Before those faults, most seeds have a drill: a single failure, with limits on the time without a PUBACK, until the drain
+// resumes, and until the status is green. They follow from the seed's disks and links (drill_test.go, bounds_test.go). With a range of
+// seeds, each drill also runs on a site with default settings, where the limits are tightest. In all runs, a gateway may be fenced,
+// or lose a leadership or its place in an ISR, only for a cause (causes_test.go).
 //
 // Each seed enables about a third of the kinds of fault (swarm testing), and keeps its schedule of faults when the code
 // changes. It also chooses how long each disk takes to flush, from no time to 2 s. Disks stall, gateways are paused, and
@@ -37,14 +43,14 @@
 // see budget_test.go.
 //
 // Package overlay lets the seed schedule all goroutines, so a seed replays
-// exactly until the code changes. The first ten seeds of a range run twice to check that. A violation prints the
+// exactly until the code changes. The first seeds of a range run twice to check that. A violation prints the
 // command that repeats it, and saves the gateways' logs. Seeds run only on request, because the first build takes minutes:
 //
 //	CISTERN_SIM_SEEDS=100 go test -count=1 -v ./cross/sim/fullstack   seeds 1 to 100
 //	CISTERN_SIM_SEED=7 go test -count=1 -v ./cross/sim/fullstack      one seed
 //
 // CISTERN_SIM_BASE sets the first seed of the range. With CISTERN_SIM_FAULT="kill,new disk",
-// each seed has those faults if it can. A seed takes about 3 s of CPU time and about 1 GB, so add
+// each seed has those faults if it can. With CISTERN_SIM_DRILL="power cut", it runs only that drill. A seed takes about 3 s of CPU time and about 1 GB, so add
 // -timeout 0 for more than 200.
 //
 // The output ends with how often each fault occurred and each excuse applied. Add an excuse only for a run that

@@ -306,7 +306,12 @@ func (g *gateway) breakDisk(rule vfstest.Rule) func() {
 	rule.Path = "0*" // segments and packed files
 	p.hadBrokenDisk = true
 	p.faultyFS.Inject(rule)
-	return p.faultyFS.Clear
+	p.brokenDisks++
+	g.troubles.badDisk = time.Now()
+	return func() {
+		p.brokenDisks--
+		p.faultyFS.Clear()
+	}
 }
 
 func (s *site) moveLeader(g *gateway, _ time.Duration) func() {
@@ -317,6 +322,7 @@ func (s *site) moveLeader(g *gateway, _ time.Duration) func() {
 		return nil
 	}
 	elect := metadata.Elect{Partition: id, Node: m.ID, PartitionEpoch: image.Partition(id).PartitionEpoch}
+	s.elected[election{id, m.ID}] = true
 	p.Go(func() { _, _ = p.site.Propose(p.ctx, metadata.Change{Elect: &elect}) }) // the site may refuse
 	return func() {}
 }

@@ -29,8 +29,6 @@ import (
 )
 
 const (
-	// seedsRunTwice is how many seeds are repeated to check that they replay.
-	seedsRunTwice = 10
 	// seedsWithAllFaults is a number of seeds among which each kind of fault must occur.
 	seedsWithAllFaults = 240
 	// seedTimeout only ends a run that hangs.
@@ -50,6 +48,33 @@ func env(t *testing.T, name string, value uint64) uint64 {
 	return n
 }
 
+// job is one run: a seed, or a drill on the reference site.
+type job struct {
+	seed       uint64
+	drill      string
+	isReplayed bool // it runs twice, to check that it replays
+}
+
+func (j job) String() string { return strings.TrimSpace(fmt.Sprint(j.drill, " ", j.seed)) }
+
+// selectJobs returns the runs for a range of seeds: each seed and, for more than one, each drill. With a drill's name,
+// each seed runs only that.
+func selectJobs(first, n uint64, drill string) (jobs []job) {
+	for i := range n {
+		jobs = append(jobs, job{seed: first + i, drill: drill, isReplayed: i < 3+n/40})
+	}
+	if n == 1 || drill != "" {
+		return jobs
+	}
+	for _, d := range drills {
+		jobs = append(jobs, job{seed: first, drill: d.name})
+		if d.stops == victimsDevices { // one of two consecutive seeds hits the Raft leader
+			jobs = append(jobs, job{seed: first + 1, drill: d.name})
+		}
+	}
+	return jobs
+}
+
 // TestFullStack runs the seeds that the environment selects, each in a process of its own.
 func TestFullStack(t *testing.T) {
 	first, n := env(t, "CISTERN_SIM_BASE", 1), env(t, "CISTERN_SIM_SEEDS", 0)
@@ -64,6 +89,8 @@ func TestFullStack(t *testing.T) {
 		t.Fatal("no seed is selected: set CISTERN_SIM_SEED, or CISTERN_SIM_SEEDS to 1 or more")
 	}
 	checkForcedFaults(t)
+	drill := os.Getenv("CISTERN_SIM_DRILL")
+	checkDrillName(t, drill)
 	t.Log("compiling with the overlay: about 2 minutes on two cores the first time, seconds after that")
 	binary, err := overlay.Build(t.Context(), ".", t.TempDir(), productEdits)
 	if err != nil {
@@ -80,23 +107,23 @@ func TestFullStack(t *testing.T) {
 		for _, event := range slices.Sorted(maps.Keys(counts)) {
 			t.Logf("%8d × %s", counts[event], event)
 		}
+		isUnforced := os.Getenv("CISTERN_SIM_FAULT") == "" && drill == ""
 		for _, f := range slices.Concat(faults, budgetFaults) {
-			if counts[f.name] == 0 && n >= seedsWithAllFaults && os.Getenv("CISTERN_SIM_FAULT") == "" {
+			if counts[f.name] == 0 && n >= seedsWithAllFaults && isUnforced {
 				t.Errorf("the fault %q never occurred", f.name)
 			}
 		}
 	})
-	for i := range n {
-		seed := first + i
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+	for _, j := range selectJobs(first, n, drill) {
+		t.Run(j.String(), func(t *testing.T) {
 			t.Parallel()
-			r, err := runProcess(t.Context(), binary, seed)
-			if err == nil && i < seedsRunTwice {
-				fmt.Printf("seed %d: digest %s\n", seed, r.Digest)
-				err = checkReplay(t.Context(), binary, seed, r)
+			r, err := runProcess(t.Context(), binary, j)
+			if err == nil && j.isReplayed {
+				fmt.Printf("seed %d: digest %s\n", j.seed, r.Digest)
+				err = checkReplay(t.Context(), binary, j, r)
 			}
 			if err != nil {
-				t.Errorf("%v\nto repeat it on this commit: %s", err, repeatCommand(seed))
+				t.Errorf("%v\nto repeat it on this commit: %s", err, j.repeatCommand())
 			}
 			mu.Lock()
 			defer mu.Unlock()
@@ -119,8 +146,21 @@ func checkForcedFaults(t *testing.T) {
 	}
 }
 
-func repeatCommand(seed uint64) string {
-	command := fmt.Sprintf("CISTERN_SIM_SEED=%d go test -count=1 -v ./cross/sim/fullstack", seed)
+func checkDrillName(t *testing.T, name string) {
+	var known []string
+	for _, d := range drills {
+		known = append(known, d.name)
+	}
+	if name != "" && !slices.Contains(known, name) {
+		t.Fatalf("CISTERN_SIM_DRILL: unknown drill %q; these exist: %s", name, strings.Join(known, ","))
+	}
+}
+
+func (j job) repeatCommand() string {
+	command := fmt.Sprintf("CISTERN_SIM_SEED=%d go test -count=1 -v ./cross/sim/fullstack", j.seed)
+	if j.drill != "" {
+		return fmt.Sprintf("CISTERN_SIM_DRILL=%q %s", j.drill, command)
+	}
 	if forced := os.Getenv("CISTERN_SIM_FAULT"); forced != "" {
 		return fmt.Sprintf("CISTERN_SIM_FAULT=%q %s", forced, command)
 	}
@@ -149,7 +189,7 @@ func (r result) saveLogs(seed uint64) string {
 }
 
 // runProcess runs TestSeedProcess. If that fails, the error has its output.
-func runProcess(ctx context.Context, binary string, seed uint64) (r result, err error) {
+func runProcess(ctx context.Context, binary string, j job) (r result, err error) {
 	ctx, cancel := context.WithTimeout(ctx, seedTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, binary, "-test.run=^TestSeedProcess$")
@@ -157,7 +197,7 @@ func runProcess(ctx context.Context, binary string, seed uint64) (r result, err 
 		return r, err
 	}
 	defer os.RemoveAll(cmd.Dir)
-	cmd.Env = append(overlay.Env(seed), "CISTERN_SIM_FAULT="+os.Getenv("CISTERN_SIM_FAULT"))
+	cmd.Env = append(overlay.Env(j.seed), "CISTERN_SIM_DRILL="+j.drill, "CISTERN_SIM_FAULT="+os.Getenv("CISTERN_SIM_FAULT"))
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) } // prints the goroutines
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	var stderr bytes.Buffer
@@ -172,7 +212,7 @@ func runProcess(ctx context.Context, binary string, seed uint64) (r result, err 
 		}
 	}
 	if err != nil {
-		return r, fmt.Errorf("%w\n%s%s%s", cmp.Or(ctx.Err(), err), crash, stdout, r.saveLogs(seed))
+		return r, fmt.Errorf("%w\n%s%s%s", cmp.Or(ctx.Err(), err), crash, stdout, r.saveLogs(j.seed))
 	}
 	err = json.NewDecoder(bytes.NewReader(stdout)).Decode(&r)
 	r.Digest += fmt.Sprintf("-%.8x", sha256.Sum256(r.logs))
@@ -180,14 +220,14 @@ func runProcess(ctx context.Context, binary string, seed uint64) (r result, err 
 }
 
 // checkReplay runs a seed again, and returns an error unless the run is the same.
-func checkReplay(ctx context.Context, binary string, seed uint64, first result) error {
-	second, err := runProcess(ctx, binary, seed)
+func checkReplay(ctx context.Context, binary string, j job, first result) error {
+	second, err := runProcess(ctx, binary, j)
 	if err != nil {
 		return fmt.Errorf("it does not replay, and its second run failed: %w", err)
 	}
 	if second.Digest != first.Digest {
 		return fmt.Errorf("it does not replay (digests %s and %s): something depends on real time, real I/O or an address\n%s\n%s",
-			first.Digest, second.Digest, first.saveLogs(seed), second.saveLogs(seed))
+			first.Digest, second.Digest, first.saveLogs(j.seed), second.saveLogs(j.seed))
 	}
 	return nil
 }
@@ -200,7 +240,11 @@ func TestSeedProcess(t *testing.T) {
 	seed := env(t, "SCHEDULER_SEED", 0)
 	cryptotest.SetGlobalRandom(t, seed)
 	synctest.Test(t, func(t *testing.T) {
-		s := simulate(t, seed)
+		o := randomOptions(seed)
+		if i := slices.IndexFunc(drills, func(d drill) bool { return d.name == os.Getenv("CISTERN_SIM_DRILL") }); i >= 0 {
+			o = referenceOptions(seed, drills[i])
+		}
+		s := simulate(t, seed, o)
 		if t.Failed() {
 			return
 		}

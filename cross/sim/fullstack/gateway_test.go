@@ -33,20 +33,26 @@ type gateway struct {
 	name       string
 	ip         netip.Addr
 	flushTime  time.Duration // the longest flush of its disk
+	diskBytes  int64
 	budget     string        // daily_write_budget
 	clockError time.Duration // how far its wall clock is ahead
 
-	poweredAt time.Time         // zero while it has no power
-	process   *process          // nil while it is down
-	disk      *vfstest.PowerCut // the journal of the running process, or of the next one
-	starts    int
-	isEmpty   bool // it has a new disk, and none of the site's metadata yet
-	cut       map[*gateway]bool
-	outages   int // number of uplink outages in progress
+	poweredAt      time.Time         // zero while it has no power
+	process        *process          // nil while it is down
+	disk           *vfstest.PowerCut // the journal of the running process, or of the next one
+	starts         int
+	isEmpty        bool // it has a new disk, and none of the site's metadata yet
+	cut            map[*gateway]bool
+	outages        int // number of uplink outages in progress
+	troubles       troubles
+	leadsRaftSince time.Time // as last sampled; zero if it does not
+
+	blocksSitePort    bool // a firewall drops the connections that others make to it
+	dropsLargePackets bool // of all site port connections from and to it
 }
 
 func newGateway(s *site, n int) *gateway {
-	return &gateway{s: s, name: string(rune('A' + n)), ip: netip.AddrFrom4([4]byte{10, 0, 0, byte(1 + n)}), budget: noBudget, disk: newJournalDisk(), cut: map[*gateway]bool{}}
+	return &gateway{s: s, name: string(rune('A' + n)), ip: netip.AddrFrom4([4]byte{10, 0, 0, byte(1 + n)}), diskBytes: s.diskBytes, budget: noBudget, disk: newJournalDisk(), cut: map[*gateway]bool{}}
 }
 
 func (g *gateway) String() string             { return g.name }
@@ -82,6 +88,7 @@ type process struct {
 
 	ctx                context.Context
 	terminate          context.CancelFunc // SIGTERM
+	isLosingPower      bool               // it has had the power-fail signal
 	hasStoppedReplicas bool
 	dead               chan struct{}
 
@@ -90,6 +97,7 @@ type process struct {
 
 	faultyFS        *vfstest.Faulty
 	hadBrokenDisk   bool
+	brokenDisks     int    // number of such faults in progress
 	duringSync      func() // called once, during the next flush
 	failedReads     int64
 	unwritableSince time.Time // the first failed write since this was last cleared
@@ -127,6 +135,7 @@ func (g *gateway) exec() {
 		g.poweredAt = time.Now()
 	}
 	g.starts++
+	g.troubles.absent = time.Now()
 	p := &process{nic: &nic{site: s, ip: g.ip}, s: s, g: g, config: s.config, start: g.starts, faultyFS: vfstest.NewFaulty(g.disk), dead: make(chan struct{})}
 	g.process = p
 	p.log = s.log.With("gateway", g.name)
@@ -238,6 +247,7 @@ func (p *process) crash(isPowerCut bool) bool {
 		return false
 	}
 	g.process = nil
+	g.troubles.absent = time.Now()
 	p.Stop()
 	tear := vfstest.Tear{Unsynced: vfstest.Kept}
 	if isPowerCut {

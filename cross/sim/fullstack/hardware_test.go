@@ -40,10 +40,6 @@ func (o options) hasSlowDisk() bool { return slices.Max(o.flushTimes) > healthyF
 // slowestCommit is how long the disks can delay a record: its leader and a follower each finish one flush and make another.
 func (o options) slowestCommit() time.Duration { return 4 * slices.Max(o.flushTimes) }
 
-// slowestRecovery is how long Raft's flushes can delay a site that has restarted. It needs up to 60 in a row: 16 for a split
-// vote, 14 for an election in a new generation, and the rest for seven changes. On average each takes half of the longest.
-func (o options) slowestRecovery() time.Duration { return 60 * slices.Max(o.flushTimes) / 2 }
-
 // freeze is the latest period during which something stands still. It ends by itself, because the goroutine that clears
 // faults can be among those that it blocks.
 type freeze struct{ span }
@@ -99,6 +95,7 @@ func (s *site) setClockWrong(g *gateway, _ time.Duration) func() {
 	limits := []time.Duration{time.Minute, 48 * time.Hour, 10 * 365 * 24 * time.Hour}
 	limit := limits[s.pick(len(limits))]
 	g.clockError = s.upTo(2*limit) - limit
+	s.hadWrongClock = s.hadWrongClock || limit > time.Minute
 	return func() {}
 }
 

@@ -18,7 +18,12 @@ import (
 
 // Time limits for a site that has permanently lost a minority of its gateways.
 const (
-	ackWithin = 40 * time.Second // from when the remaining gateways start
+	// ackWithin counts from when the remaining gateways start. After a restart, they wait up to 10 s for one with a longer log.
+	ackWithin = 15 * time.Second
+	// drainWithin covers the 10 s in which a request of the previous drainer may still arrive, a backoff, and the lookups.
+	drainWithin = 25 * time.Second
+	// orphanWait is how long newer records wait for a backlog that only a dead gateway has.
+	orphanWait = time.Minute
 	// maxAckLatency bounds the latency of an acknowledgment while another partition is stuck. It covers a commit
 	// window, ingest's wait for a late partition, and the slowest round trip to the leader and its followers.
 	maxAckLatency = time.Second
@@ -110,7 +115,20 @@ func (s *site) ackWithin() time.Duration {
 	}
 	// The probes are sent one after another.
 	probes := len(s.gateways) * int(s.stream.Partitions)
-	return ackWithin + s.slowestRecovery() + time.Duration(probes)*s.slowestCommit()
+	return ackWithin + s.restartTime() + time.Duration(probes)*s.commitTime()
+}
+
+// drainWithin is the time from when the probes are acknowledged until they are upstream.
+func (s *site) drainWithin() time.Duration {
+	// Records that seem to be old need a lease, for 3 s per gateway that has drained them, or up to 70 s if its holder has died.
+	if s.hadWrongClock {
+		return s.settleWithin
+	}
+	d := drainWithin + s.restartTime()
+	if s.hasBacklog {
+		d += orphanWait
+	}
+	return d
 }
 
 // mustSurvive reports whether a partition must keep working without the dead gateways. That is always the
@@ -132,12 +150,20 @@ func (s *site) mustSurvive(id metadata.PartitionID, dead []*gateway, at time.Tim
 	return false
 }
 
-// wasAloneAtFailure reports whether only dead gateways had all of a partition's records when one of them found that its
-// disk had failed. Until its first write, such a gateway works as usual, and may remove a lagging follower from the ISR.
+// wasAloneAtFailure reports whether dead gateways have removed all others from a partition's ISR before they failed. Raft may
+// commit that much later. A gateway whose disk has failed works as usual until its first write, but must not do it after that.
 func (s *site) wasAloneAtFailure(id metadata.PartitionID, dead []*gateway, unwritable []*process) bool {
+	image := s.quorum.imageAt(time.Now())
+	isInSync := func(p *process) bool {
+		m, _ := image.Member(p.g.name)
+		return image.Partition(id).InISR(m.ID)
+	}
+	if !slices.ContainsFunc(unwritable, isInSync) {
+		return !s.mustSurvive(id, dead, time.Now())
+	}
 	return slices.ContainsFunc(unwritable, func(p *process) bool {
 		failed := p.unwritableSince
-		return !failed.IsZero() && !s.mustSurvive(id, dead, failed.Add(lastRequestsWithin))
+		return !failed.IsZero() && !s.mustSurvive(id, dead, failed.Add(lastRequestsWithin+s.failoverTime()))
 	})
 }
 
@@ -214,7 +240,7 @@ func (s *site) probe(gateways []*gateway, partitions []metadata.PartitionID, wit
 
 // awaitUpstream waits until the probes are drained.
 func (s *site) awaitUpstream(probes []int, dead []*gateway) error {
-	for limit := time.Now().Add(s.settleWithin); len(probes) > 0; time.Sleep(2 * time.Second) {
+	for limit := time.Now().Add(s.drainWithin()); len(probes) > 0; time.Sleep(2 * time.Second) {
 		if time.Now().After(limit) {
 			if s.stream.Acks != metadata.AcksAll && !s.isAnyStored(probes) && s.accept(probeTruncated) {
 				return nil
@@ -223,7 +249,7 @@ func (s *site) awaitUpstream(probes []int, dead []*gateway) error {
 			if !slices.ContainsFunc(probes, couldDrain) && s.accept(drainAwaitsRepair) {
 				return nil
 			}
-			return fmt.Errorf("records %v were not drained within %s", probes, s.settleWithin)
+			return fmt.Errorf("records %v were not drained within %s", probes, s.drainWithin())
 		}
 		for _, r := range s.readStream() {
 			probes = slices.DeleteFunc(probes, func(n int) bool { return n == indexOf(r.Value) })

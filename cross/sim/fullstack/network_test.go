@@ -23,6 +23,7 @@ import (
 const (
 	firstRetransmit = 200 * time.Millisecond
 	keepAliveAfter  = 5 * time.Second
+	smallPacket     = 1000 // bytes
 )
 
 var (
@@ -35,6 +36,7 @@ type network struct {
 	bound    map[endpoint]*socket
 	open     []*socket
 	lastPort uint16
+	packets  int // sent between gateways, without those of TCP itself
 }
 
 type endpoint struct {
@@ -106,7 +108,7 @@ func (n *nic) Dial(ctx context.Context, a net.Addr) (overlay.Socket, error) {
 		if err := retry.Sleep(ctx, wait); err != nil {
 			return nil, err
 		}
-		if s.isLinked(n.ip, to.Addr()) {
+		if s.isLinked(n.ip, to.Addr()) && !s.isBlocked(to) {
 			break
 		}
 	}
@@ -183,6 +185,41 @@ func (s *site) isLinked(from, to netip.Addr) bool {
 	return receiver.hasPower() && !isCut
 }
 
+// isBlocked reports whether a firewall drops the connections to an endpoint.
+func (s *site) isBlocked(e endpoint) bool {
+	return e.Port() == sitePort && s.gatewayAt(e.Addr()).blocksSitePort
+}
+
+func (s *socket) usesSitePort() bool {
+	return endpointOf(s.local).Port() == sitePort || endpointOf(s.remote).Port() == sitePort
+}
+
+// delivers reports whether a segment would arrive now.
+func (s *socket) delivers(x segment) bool {
+	site := s.site
+	if !site.isLinked(s.ip, s.peer.ip) {
+		return false
+	}
+	from, to := site.gatewayAt(s.ip), site.gatewayAt(s.peer.ip)
+	if from == nil || to == nil {
+		return true
+	}
+	if from.dropsLargePackets || to.dropsLargePackets {
+		return len(x.data) <= smallPacket || !s.usesSitePort()
+	}
+	if from.blocksSitePort || to.blocksSitePort {
+		return !site.isBlocked(endpointOf(s.local)) && !site.isBlocked(endpointOf(s.remote))
+	}
+	return true
+}
+
+// countPacket counts a packet if it goes from one gateway to another.
+func (s *site) countPacket(from, to netip.Addr) {
+	if s.gatewayAt(from) != nil && s.gatewayAt(to) != nil {
+		s.network.packets++
+	}
+}
+
 // latency returns the time that a packet takes. The checks reach the upstream at once.
 func (s *site) latency(from, to netip.Addr) time.Duration {
 	if s.gatewayAt(from) == s.gatewayAt(to) {
@@ -207,7 +244,7 @@ func (s *socket) transmit() {
 		next := s.sending[0]
 		time.Sleep(time.Until(next.due))
 		switch {
-		case !s.awaitLink(timeout):
+		case !s.awaitLink(next, timeout):
 			s.forget(syscall.ETIMEDOUT)
 			return
 		case s.peer.isGone:
@@ -222,8 +259,8 @@ func (s *socket) transmit() {
 }
 
 // awaitLink retransmits a segment, and reports whether it has arrived.
-func (s *socket) awaitLink(timeout time.Duration) bool {
-	for wait := firstRetransmit; !s.site.isLinked(s.ip, s.peer.ip); wait *= 2 {
+func (s *socket) awaitLink(x segment, timeout time.Duration) bool {
+	for wait := firstRetransmit; !s.delivers(x); wait *= 2 {
 		time.Sleep(min(wait, timeout))
 		timeout -= wait
 		if timeout <= 0 || s.isGone {
@@ -334,6 +371,7 @@ func (s *socket) Write(b []byte) (int, error) {
 	if hasPassed(s.writeDeadline) {
 		return 0, os.ErrDeadlineExceeded
 	}
+	s.site.countPacket(s.ip, s.peer.ip)
 	s.send(segment{data: slices.Clone(b)})
 	return len(b), nil
 }
@@ -351,6 +389,7 @@ func (s *socket) WriteTo(b []byte, to netip.AddrPort) (int, error) {
 	if s.err != nil {
 		return 0, s.err
 	}
+	s.site.countPacket(s.ip, to.Addr())
 	datagram := segment{from: endpointOf(s.local).AddrPort, data: slices.Clone(b)}
 	s.site.tester.Go(func() {
 		time.Sleep(s.site.latency(s.ip, to.Addr()))

@@ -235,14 +235,14 @@ func TestStoppedReplicaIsOutOfReach(t *testing.T) {
 // The first write to the disk of leader B fails at second 10. It must not remove its follower from the ISR after that.
 func TestFailedDiskExcusesOnlyEarlierShrink(t *testing.T) {
 	withISR := func(isr ...metadata.NodeID) *metadata.Image {
-		return &metadata.Image{Members: map[metadata.NodeID]metadata.Member{1: {Name: "A"}, 2: {Name: "B"}},
+		return &metadata.Image{Members: map[metadata.NodeID]metadata.Member{1: {ID: 1, Name: "A"}, 2: {ID: 2, Name: "B"}},
 			Streams: map[string]*metadata.StreamState{"s": {Partitions: []metadata.PartitionState{{ISR: isr}}}}}
 	}
 	for shrinksAt, want := range map[int64]bool{9: true, 12: false} {
 		s := &site{counts: map[string]int{}, gateways: []*gateway{{name: "A"}, {name: "B"}}}
 		s.quorum.history = []datedImage{{withISR(1, 2), second(0)}, {withISR(2), second(shrinksAt)}}
-		leader := new(process)
-		leader.unwritableSince = second(10)
+		s.flushTimes = []time.Duration{0}
+		leader := &process{g: s.gateways[1], unwritableSince: second(10)}
 		if got := s.wasAloneAtFailure(metadata.PartitionID{Stream: "s"}, s.gateways[1:], []*process{leader}); got != want {
 			t.Errorf("the ISR shrinks at second %d: got excused=%t, want %t", shrinksAt, got, want)
 		}

@@ -73,6 +73,9 @@ func (s *site) observe(after *metadata.Image) {
 		s.t.Errorf("change %d: %v", after.Index, err)
 	}
 	s.tracePartitions(before, after)
+	if s.isFormed {
+		s.checkCauses(before, after)
+	}
 	s.updateFsyncLosses(after)
 }
 

@@ -35,6 +35,10 @@ type options struct {
 	faultTime       time.Duration
 	intervals       map[string]time.Duration // mean time between faults of each kind; kinds that are not listed never occur
 
+	drill          *drill // it precedes the faults; may be nil
+	hitsRaftLeader bool   // the drill does
+	isReference    bool   // see referenceOptions
+
 	settleWithin time.Duration // time allowed from the end of the faults until all records are upstream
 }
 
@@ -91,6 +95,7 @@ func randomOptions(seed uint64) options {
 	o.stream = c
 	o.flushTimes = randomFlushTimes(r, o.gateways)
 	o.addBudgets(seed)
+	o.addDrill(seed)
 	return o
 }
 
@@ -121,10 +126,13 @@ type site struct {
 	log      *slog.Logger
 	logTimes time.Duration // the sum of its lines' times, since they show only milliseconds
 
-	rng         *rand.Rand
-	counts      map[string]int
-	config      configVariant // for processes that start from now on
-	fsyncLosses []*fsyncLoss
+	rng           *rand.Rand
+	counts        map[string]int
+	config        configVariant // for processes that start from now on
+	fsyncLosses   []*fsyncLoss
+	hadWrongClock bool // by hours or more
+	isFormed      bool // all gateways have served clients
+	elected       map[election]bool
 }
 
 // testerHost implements overlay.Host.
@@ -135,8 +143,8 @@ func (testerHost) Flush()                    {}
 func (testerHost) Tap(...any)                {}
 
 // simulate runs one seed. It leaves all goroutines behind.
-func simulate(t *testing.T, seed uint64) *site {
-	s := &site{options: randomOptions(seed), t: t, rng: rand.New(rand.NewPCG(seed, 0x51a7e)), counts: map[string]int{}}
+func simulate(t *testing.T, seed uint64, o options) *site {
+	s := &site{options: o, t: t, rng: rand.New(rand.NewPCG(seed, 0x51a7e)), counts: map[string]int{}, elected: map[election]bool{}}
 	s.log = slog.New(slog.NewTextHandler(s, &slog.HandlerOptions{ReplaceAttr: withTrueTime}))
 	s.network.bound = map[endpoint]*socket{}
 	s.nic = &nic{site: s, ip: testerIP}
@@ -162,6 +170,13 @@ const maxRunTime = 40 * time.Minute
 
 func (s *site) run(seed uint64) {
 	s.form()
+	if s.drill != nil {
+		s.runDrill()
+	}
+	if s.isReference {
+		s.checkDrilledRecords()
+		return
+	}
 	clients, stopClients := context.WithCancel(context.Background())
 	s.startClients(clients)
 	if s.budgets != nil {
@@ -188,9 +203,10 @@ func (s *site) run(seed uint64) {
 		s.t.Errorf("%s after the last repair: %v", s.settleWithin, err)
 		return
 	}
+	s.checkGreen(greenWithin - settleTime)
 	s.checkReplicas()
 	s.check()
-	s.checkGreen()
+	s.checkGreen(greenWithin) // reading all replicas may have found damage
 	s.checkInformed()
 	s.checkCommandsWork()
 	s.checkCommands()
@@ -209,6 +225,9 @@ func (s *site) form() {
 	for n, flushTime := range s.flushTimes {
 		g := newGateway(s, n)
 		g.flushTime = flushTime
+		if isLast := n == len(s.flushTimes)-1; isLast && s.drill != nil && s.drill.hasSmallDisk {
+			g.diskBytes = 1 << 20
+		}
 		if s.budgets != nil {
 			g.budget = s.budgets[n]
 		}
@@ -227,6 +246,8 @@ func (s *site) form() {
 	for _, g := range s.gateways {
 		s.await("gateway "+g.name, func() bool { return g.serving() != nil })
 	}
+	s.isFormed = true
+	go s.watchTroubles()
 	time.Sleep(3 * time.Second)
 }
 

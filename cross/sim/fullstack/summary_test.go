@@ -104,21 +104,34 @@ func (s *site) checkLogLine(line []byte) {
 	}
 }
 
-// checkGreen is the reverse of checkSummary: once the site has settled and all acknowledged records are upstream, no
-// gateway has a warning.
-func (s *site) checkGreen() {
-	if s.stream.Acks != metadata.AcksAll || !s.hasDeliveredAll() {
-		return
+// checkGreen is the reverse of checkSummary: once the site has settled, no gateway has a warning for longer
+// than the given time.
+func (s *site) checkGreen(within time.Duration) {
+	limit := time.Now().Add(within)
+	isTrueLoss := func(w api.ActiveWarning) bool {
+		reportsLoss := w.Code == api.RecordsLost || w.Code == api.RecordsMaybeLost
+		return reportsLoss && !s.hasDeliveredAll() // checkNoneLost decides whether that is excused
 	}
-	var alarms []api.ActiveWarning
-	for range 30 {
-		if alarms = s.alarms(); len(alarms) == 0 {
-			s.count("sites that returned to green")
+	for ; ; time.Sleep(time.Second) {
+		alarms := slices.DeleteFunc(s.alarms(), isTrueLoss)
+		if len(alarms) == 0 {
 			return
 		}
-		time.Sleep(5 * time.Second)
+		alarms = slices.DeleteFunc(alarms, s.mayOutlastSlowDisk)
+		if len(alarms) > 0 && !time.Now().Before(limit) {
+			s.t.Errorf("at %s, the site has settled, but warns: %s, %s", formatClock(time.Now()), alarms[0].Code, alarms[0].Detail)
+			return
+		}
 	}
-	s.t.Errorf("all records are upstream, but the site warns: %s, %s", alarms[0].Code, alarms[0].Detail)
+}
+
+// mayOutlastSlowDisk reports whether a warning is about disks that have been slow until recently.
+func (s *site) mayOutlastSlowDisk(w api.ActiveWarning) bool {
+	wasHealthy := func(g *gateway) bool {
+		isNamed := s.standalone || slices.Contains(w.About, g.name)
+		return isNamed && time.Since(g.troubles.slowDisk) > slowDiskGreenWithin
+	}
+	return w.Code == api.DiskFailing && strings.HasPrefix(w.Detail, "A flush ") && !slices.ContainsFunc(s.gateways, wasHealthy)
 }
 
 func (s *site) hasDeliveredAll() bool {
@@ -155,7 +168,9 @@ func (g *gateway) isWarranted(w api.ActiveWarning) bool {
 	case api.StateLost: // drained records were deleted before a reader on site got to them
 		isExpired := strings.Contains(w.Detail, logreader.ErrDeleted.Error())
 		expiresEarly := s.stream.RetentionTime < time.Minute || s.diskBytes <= 2<<20
-		return isExpired && expiresEarly && strings.Contains(w.Detail, "partition="+s.stream.Name)
+		isMain := strings.Contains(w.Detail, "partition="+s.stream.Name)
+		isStrict := strings.Contains(w.Detail, "partition="+strictStream)
+		return isExpired && (isStrict || (isMain && expiresEarly))
 	case api.AnonymousListener, api.DevicesOffline: // the publishers have no passwords, and leave without a DISCONNECT
 		return true
 	case api.CommandsUndelivered: // checkCommands compares each receipt

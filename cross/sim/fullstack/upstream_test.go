@@ -10,6 +10,7 @@ import (
 	"cistern/gossip/metadata"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -20,6 +21,7 @@ import (
 type kafkaUpstream struct {
 	s       *site
 	cluster *kfake.Cluster
+	refusal *kerr.Error // the response to the main stream's records, or nil to store them
 }
 
 func newUpstream(s *site) *kafkaUpstream {
@@ -32,7 +34,24 @@ func newUpstream(s *site) *kafkaUpstream {
 		kfake.SeedTopics(s.stream.Partitions, s.stream.Name, otherTopic, commandsTopic), kfake.SeedTopics(1, receiptsTopic))
 	u.must(err)
 	u.cluster.ControlKey(int16(kmsg.Produce), u.acceptReport)
+	u.cluster.ControlKey(int16(kmsg.Produce), u.refuse)
 	return u
+}
+
+// refuse responds to the main stream's records with u.refusal.
+func (u *kafkaUpstream) refuse(r kmsg.Request) (_ kmsg.Response, _ error, handled bool) {
+	u.cluster.KeepControl()
+	to := r.(*kmsg.ProduceRequest).Topics[0]
+	if u.refusal == nil || to.Topic != u.s.stream.Name {
+		return nil, nil, false
+	}
+	refused := kmsg.ProduceResponseTopic{Topic: to.Topic}
+	for _, p := range to.Partitions {
+		refused.Partitions = append(refused.Partitions, kmsg.ProduceResponseTopicPartition{Partition: p.Partition, ErrorCode: u.refusal.Code})
+	}
+	response := r.ResponseKind().(*kmsg.ProduceResponse)
+	response.Topics = append(response.Topics, refused)
+	return response, nil, true
 }
 
 // acceptReport responds to a status report with the time, which is how gateways learn it. kfake ignores the topic's
