@@ -81,13 +81,17 @@ var (
 	AddressUnreachable = define("address-unreachable")
 )
 
+// Exceptions to "a device with a session receives the messages that it missed".
+var (
+	SessionStale = define("session-stale")
+)
+
 // Exceptions to the accuracy of delivery receipts and to the ordering of commands.
 var (
 	CommandRepeated     = define("command-repeated")
 	CommandAfterRestore = define("command-after-restore")
 	CommandLate         = define("command-late")
 	CommandUnordered    = define("command-unordered")
-	SessionStale        = define("session-stale")
 	CommandShared       = define("command-shared")
 	CommandCopied       = define("command-copied")
 	CommandDeleted      = define("command-deleted")
