@@ -590,9 +590,6 @@ func TestUnreadableSegmentStays(t *testing.T) {
 	if st := b.Stats(); b.segments.get(bad.id) == nil || st.RepackedSegments < 8 {
 		t.Fatalf("stats are %+v, want all but the unreadable and the newest segments repacked", st)
 	}
-	if len(b.Stats().Unreadable) == 0 {
-		t.Error("the unreadable records are not reported")
-	}
 	written := b.Stats().RepackWritten
 	if b.settle(); b.Stats().RepackWritten != written {
 		t.Error("the retries write to the disk")

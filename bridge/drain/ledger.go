@@ -175,8 +175,7 @@ func (p *partition) areOmitted(from, to int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.ContainsFunc(p.ledger.Omissions, func(o status.Omission) bool {
-		isExact := o.Records == o.To-o.From
-		return o.Reason != status.OmittedDropped && isExact && o.Overlap(from, to) == to-from
+		return o.Reason != status.OmittedDropped && !o.IsScattered() && o.Overlap(from, to) == to-from
 	})
 }
 

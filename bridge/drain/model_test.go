@@ -463,59 +463,32 @@ func TestModel(t *testing.T) {
 	t.Logf("of %d seeds, %d have reported possible duplicates, and %d have duplicates", to-from, withReports, withDuplicates)
 }
 
-// A broker that hides its log end lists an old range's last batch, which it has stored after those of a newer range. Then it
-// loses only that batch.
-func TestListedBatchIsLostAfterNewerRange(t *testing.T) {
-	if _, err := model(t, 589476660, mutants{}); err != nil {
-		t.Error(err)
-	}
-}
-
-// With live_first, the live flow notices a loss while a newer range is being drained. The lost ranges must go first.
-func TestLostRangePrecedesRunningBackfill(t *testing.T) {
-	for _, seed := range []int{1329, 3122, 4032} {
-		if _, err := model(t, seed, mutants{}); err != nil {
-			t.Errorf("seed %d: %v", seed, err)
-		}
-	}
-}
-
-// A drained range is unknown, and is rewound. The next gateway finds it after all, and retention deletes it before that is
-// saved. A third one must not count it as a gap.
-func TestRewoundRangeIsFoundAndDeleted(t *testing.T) {
-	if _, err := model(t, 861569339, mutants{}); err != nil {
-		t.Error(err)
-	}
-}
-
-// A broker serves no producer IDs, and a lease points beyond the end of a short log. The drain must not find and lose that
-// range in an endless loop.
-func TestLeaseBeyondShortLog(t *testing.T) {
-	if _, err := model(t, 132687371, mutants{}); err != nil {
-		t.Error(err)
-	}
-}
-
-// An election truncates skipped records, and short leaders follow. The ledger must not list the new records as skipped.
-func TestTruncatedOmissionDoesNotReturn(t *testing.T) {
-	if _, err := model(t, 132691014, mutants{}); err != nil {
-		t.Error(err)
-	}
-}
-
-// After a skip, the cursor moves back and then forward again. That must not lower the count of skipped records.
-func TestSkipIsCountedAfterRewind(t *testing.T) {
-	if _, err := model(t, 437914569, mutants{}); err != nil {
-		t.Error(err)
-	}
-}
-
-// These runs reach exceptions that few seeds do: see broker.markForgotten, simulation.markRolledBack and model_oracle_test.go.
-func TestRareExceptions(t *testing.T) {
-	for _, seed := range []int{461738925, 461729969, 461782467, 2023813, 2055292, 911581398, 685841465, 2441, 5996, 13588, 15799, 35122, 37682,
-		700012220, 700014065, 700019887, 700025284, 437925613} {
-		if _, err := model(t, seed, mutants{}); err != nil {
-			t.Errorf("seed %d: %v", seed, err)
+// These seeds have found a fault, or reach an exception that few do.
+func TestRegressionSeeds(t *testing.T) {
+	for name, seeds := range map[string][]int{
+		// A broker that hides its log end lists an old range's last batch, which it has stored after those of a newer range. Then it
+		// loses only that batch.
+		"listed batch is lost after a newer range": {589476660},
+		// With live_first, the live flow notices a loss while a newer range is being drained. The lost ranges must go first.
+		"lost range precedes a running backfill": {1329, 3122, 4032},
+		// A drained range is unknown, and is rewound. The next gateway finds it after all, and retention deletes it before that is
+		// saved. A third one must not count it as a gap.
+		"rewound range is found and deleted": {861569339},
+		// A broker serves no producer IDs, and a lease points beyond the end of a short log. The drain must not find and lose that
+		// range in an endless loop.
+		"lease beyond a short log": {132687371},
+		// An election truncates skipped records, and short leaders follow. The ledger must not list the new records as skipped.
+		"truncated omission does not return": {132691014},
+		// After a skip, the cursor moves back and then forward again. That must not lower the count of skipped records.
+		"skip is counted after a rewind": {437914569},
+		// See broker.markForgotten, simulation.markRolledBack and model_oracle_test.go.
+		"rare exceptions": {461738925, 461729969, 461782467, 2023813, 2055292, 911581398, 685841465, 2441, 5996, 13588, 15799, 35122, 37682,
+			700012220, 700014065, 700019887, 700025284, 437925613},
+	} {
+		for _, seed := range seeds {
+			if _, err := model(t, seed, mutants{}); err != nil {
+				t.Errorf("%s, seed %d: %v", name, seed, err)
+			}
 		}
 	}
 }

@@ -488,7 +488,7 @@ func (m *Manager) IsUnfitToLead(rebalanceAfter time.Duration) bool {
 	return m.cfg.Store.FlushStalls() || wasFull || m.recentlyHandedOver(rebalanceAfter)
 }
 
-// recentlyHandedOver reports whether this gateway asked to be replaced as a leader within the last rebalanceAfter.
+// recentlyHandedOver reports whether this gateway was unable to lead a partition within the last rebalanceAfter.
 // The controller needs to know this, or it would immediately re-elect the preferred leader. Requests made
 // shortly after startup are ignored: they are normal after a power failure, and the controller waits during
 // that time anyway.
