@@ -14,10 +14,11 @@ import (
 
 // troubles has the last time at which a gateway had each kind of trouble.
 type troubles struct {
-	absent   time.Time // it was down, paused, not registered, or out of touch with most voters
-	badLink  time.Time // to any other gateway
-	badDisk  time.Time // slow, full or failing
-	slowDisk time.Time
+	absent    time.Time // it was down, paused, not registered, or out of touch with most voters
+	badLink   time.Time // to any other gateway
+	badDisk   time.Time // slow, full or failing
+	slowDisk  time.Time
+	badUplink time.Time
 }
 
 // diskMemory is how long a gateway gives up its leaderships after trouble with its disk.
@@ -49,8 +50,10 @@ func (s *site) noteTroubles() {
 		if g.isDiskSlow() {
 			g.troubles.slowDisk = now
 		}
-		isMarginal := g.flushTime >= healthyFlushTime // five flushes in a row take longer than a follower may lag
-		if isMarginal || g.isDiskSlow() || g.isDiskDamaged() {
+		if g.outages > 0 {
+			g.troubles.badUplink = now
+		}
+		if g.isDiskSlow() || g.isDiskDamaged() {
 			g.troubles.badDisk = now
 		}
 	}
@@ -83,9 +86,8 @@ func (g *gateway) isAbsent() bool {
 }
 
 func (g *gateway) hasBadLink() bool {
-	return slices.ContainsFunc(g.s.gateways, func(other *gateway) bool {
-		return g.cut[other] || other.cut[g] || other.blocksSitePort || other.dropsLargePackets
-	})
+	isCut := func(other *gateway) bool { return g.cut[other] || other.cut[g] }
+	return g.blocksSitePort || g.dropsLargePackets || slices.ContainsFunc(g.s.gateways, isCut)
 }
 
 func (g *gateway) isDiskSlow() bool {
@@ -148,6 +150,7 @@ func (s *site) checkCauses(before, after *metadata.Image) {
 			id := metadata.PartitionID{Stream: name, Partition: int32(n)}
 			if p := after.Partition(id); p != nil && was.Leader != metadata.NoNode {
 				s.checkPartitionChange(id, was, *p)
+				s.checkDrainerChange(id, before, after)
 			}
 		}
 	}
@@ -161,15 +164,32 @@ func (s *site) checkPartitionChange(id metadata.PartitionID, was, p metadata.Par
 	earlier := s.quorum.imageAt(time.Now().Add(-s.contestLasts())).Partition(id)
 	wasEstablished := earlier != nil && earlier.LeaderEpoch == was.LeaderEpoch
 	isRebalanced := p.Leader == p.Replicas[0] || !p.IsReplica(was.Leader)
-	isPlanned := isRebalanced || s.elected[election{id, p.Leader}]
+	mayRebalance := !s.isReference // by default, that takes longer than a drill
+	isPlanned := (isRebalanced && mayRebalance) || s.elected[election{id, p.Leader}]
 	if p.Leader != was.Leader && wasEstablished && !isPlanned {
 		s.reportNeedless(leader, "has stopped leading "+id.String())
 	}
 	for _, n := range was.ISR {
 		isDropped := p.IsReplica(n) && !p.InISR(n)
-		if g := s.gatewayOf(s.image().Members[n]); isDropped && !g.hadTrouble() {
+		g := s.gatewayOf(s.image().Members[n])
+		mayLag := g.flushTime >= healthyFlushTime // five such flushes in a row take longer than a follower may lag
+		if isDropped && !mayLag && !g.hadTrouble() {
 			s.reportNeedless(g, "has left the ISR of "+id.String())
 		}
+	}
+}
+
+// checkDrainerChange checks that the drain is given to a follower only if its gateway has had trouble.
+func (s *site) checkDrainerChange(id metadata.PartitionID, before, after *metadata.Image) {
+	was, _, _ := before.Drainer(id)
+	next, _, _ := after.Drainer(id)
+	if next == was || next == after.Partition(id).Leader {
+		return
+	}
+	g := s.gatewayOf(before.Members[was])
+	hadOutage := time.Since(g.troubles.badUplink) <= s.causeLasts()
+	if !hadOutage && !g.hadTrouble() {
+		s.reportNeedless(g, "has stopped draining "+id.String())
 	}
 }
 

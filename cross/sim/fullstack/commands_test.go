@@ -181,15 +181,23 @@ func (r *commandReader) Deliver(batches []*replica.Append) {
 
 // reachesISR reports whether the process is connected to an in-sync replica of a partition, which may be its own.
 // Another process refuses reads while it is fenced, and once it is stopped,
-// although a slow disk can delay its exit by many seconds.
+// although a slow disk can delay its exit by many seconds. Below min_insync, a replica can't learn whether its last records
+// were acknowledged.
 func (p *process) reachesISR(id metadata.PartitionID) bool {
 	image := p.s.image()
+	state := image.Partition(id)
+	knowsWatermark := func(other *process) bool {
+		if len(state.ISR) >= p.s.stream.MinInsync {
+			return true
+		}
+		log := other.store.Log(id)
+		return log != nil && log.HighWatermark() == log.EndOffset()
+	}
 	isConnected := func(n metadata.NodeID) bool {
 		other := p.reach(p.s.gatewayOf(image.Members[n]))
 		servesReads := other != nil && !other.hasStoppedReplicas && !image.Members[n].Fenced
-		return other == p || servesReads
+		return (other == p || servesReads) && knowsWatermark(other)
 	}
-	state := image.Partition(id)
 	return p.s.standalone || (state != nil && slices.ContainsFunc(state.ISR, isConnected))
 }
 

@@ -50,7 +50,8 @@
 //	CISTERN_SIM_SEED=7 go test -count=1 -v ./cross/sim/fullstack      one seed
 //
 // CISTERN_SIM_BASE sets the first seed of the range. With CISTERN_SIM_FAULT="kill,new disk",
-// each seed has those faults if it can. With CISTERN_SIM_DRILL="power cut", it runs only that drill. A seed takes about 3 s of CPU time and about 1 GB, so add
+// each seed has those faults if it can. With CISTERN_SIM_DRILL="power cut", each seed runs only that drill of
+// drills_test.go. A seed takes about 3 s of CPU time and about 1 GB, so add
 // -timeout 0 for more than 200.
 //
 // The output ends with how often each fault occurred and each excuse applied. Add an excuse only for a run that

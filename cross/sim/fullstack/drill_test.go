@@ -17,7 +17,7 @@ import (
 // a device. A drill has limits that are close to what the docs advertise.
 type drill struct {
 	name   string
-	inject func(s *site, victim *gateway, d time.Duration) (end func()) // end is nil if the failure is permanent
+	inject func(s *site, victim *gateway, d time.Duration) (end func()) // as in a fault
 	lasts  time.Duration                                                // at least, and until the site has dealt with it
 	stops  stopped
 
@@ -29,6 +29,8 @@ type drill struct {
 	gossips []string // the fields of gossip.Meta that must then be set for some gateway, as another one sees it
 
 	isIdle        bool // no device publishes until the site should have dealt with the failure
+	isHarmless    bool // the site stays healthy
+	isPermanent   bool // the site does not become healthy again, but all devices work when it has lasted
 	onlyReference bool // it is only for the reference site
 	hasSmallDisk  bool // the victim
 }
@@ -112,14 +114,17 @@ func (s *site) runDrill() {
 	r.awaitReports()
 	time.Sleep(time.Until(r.failure.from.Add(r.lasts)))
 	r.awaitProgress()
-
-	if end != nil {
-		end()
-		s.log.Info("the drill's failure ends")
-		r.failure.to = time.Now()
-		r.awaitRecovery()
-		r.awaitProgress()
+	if err := s.unhealthyErr(); err != nil && r.isHarmless && s.isReference {
+		s.t.Errorf("%s: %v", r.name, err)
 	}
+
+	end()
+	s.log.Info("the drill's failure ends")
+	r.failure.to = time.Now()
+	if !r.isPermanent {
+		r.awaitRecovery()
+	}
+	r.awaitProgress()
 	r.checkWaits()
 	stopWitnesses()
 	r.running.Wait() // a later fault may remove their stream
@@ -299,19 +304,35 @@ func (r *drillRun) awaitRecovery() {
 	}
 }
 
-// unhealthyErr returns an error unless all gateways serve devices, are in sync, and show no warning. Slow disks are excepted, since they
-// stay out of the ISR, and are warned about.
+// unhealthyErr returns an error unless all gateways serve devices, are in sync, and show no warning. Slow disks stay out of the ISR,
+// so the warnings about that are true.
 func (s *site) unhealthyErr() error {
 	for _, g := range s.gateways {
 		if g.serving() == nil {
 			return fmt.Errorf("gateway %s serves no devices", g.name)
 		}
+		if !g.isDiskSlow() && !s.isInAllISRs(g) {
+			return fmt.Errorf("gateway %s is not in sync", g.name)
+		}
 	}
-	if s.hasSlowDisk() {
-		return nil
+	isHealthy := func(name string) bool { return !s.gatewayNamed(name).isDiskSlow() }
+	for _, w := range s.alarms() {
+		isAboutSlowDisks := s.hasSlowDisk() && !slices.ContainsFunc(w.About, isHealthy)
+		if !isAboutSlowDisks || (w.Code != api.DiskFailing && w.Code != api.UnderReplicated) {
+			return fmt.Errorf("the site warns: %s, %s", w.Code, w.Detail)
+		}
 	}
-	if alarms := s.alarms(); len(alarms) > 0 {
-		return fmt.Errorf("the site warns: %s, %s", alarms[0].Code, alarms[0].Detail)
+	return nil
+}
+
+func (s *site) isInAllISRs(g *gateway) bool {
+	image := s.image()
+	m, _ := image.Member(g.name)
+	isBehind := func(p metadata.PartitionState) bool { return p.IsReplica(m.ID) && !p.InISR(m.ID) }
+	for _, stream := range image.Streams {
+		if slices.ContainsFunc(stream.Partitions, isBehind) {
+			return false
+		}
 	}
-	return s.outOfSyncErr()
+	return true
 }

@@ -22,7 +22,7 @@ const (
 	detection     = 1500 * time.Millisecond // gossip has to notice a gateway that has gone silent
 	followerLag   = 3 * time.Second         // a replica that gossip sees as alive has to leave the ISR
 	diskDetection = 5 * time.Second         // the same, after its disk has been noticed and its leaderships have moved
-	linkProbes    = 15 * time.Second        // gossip works, and the site port does not
+	linkProbes    = 12 * time.Second        // gossip works, and the site port does not
 	restart       = 5 * time.Second         // of a whole site
 	rejoin        = 5 * time.Second         // a gateway that is back serves its devices again
 	hiccup        = 300 * time.Millisecond  // a pause that is no cause for a failover
@@ -34,11 +34,11 @@ const (
 )
 
 var drills = []drill{
-	{name: "no failure", inject: doNothing, lasts: 15 * time.Second,
+	{name: "no failure", inject: doNothing, lasts: 15 * time.Second, isHarmless: true,
 		gossips: []string{"Address", "Zone", "Version", "SiteID", "BootstrapExpect", "Incarnation", "Uplink", "DiskFree", "SegmentBytes", "Keys", "RareHeartbeats"}},
-	{name: "no traffic", inject: (*site).checkIdleTraffic, isIdle: true, onlyReference: true,
+	{name: "no traffic", inject: (*site).checkIdleTraffic, isIdle: true, isHarmless: true, onlyReference: true,
 		gossips: []string{"Idle"}},
-	{name: "short pauses", inject: (*site).pauseBriefly, onlyReference: true,
+	{name: "short pauses", inject: (*site).pauseBriefly, isHarmless: true, onlyReference: true,
 		delaysAcks: hiccup, delaysDrain: hiccup},
 
 	// Gateways.
@@ -73,7 +73,7 @@ var drills = []drill{
 	{name: "hung disk", inject: faultNamed(stalledDisk), lasts: reportedWithin, onlyReference: true,
 		stops: victimsDevices, delaysAcks: diskDetection, delaysDrain: diskDetection, warning: api.DiskFailing,
 		gossips: []string{"FlushStalls", "FlushSeconds", "RaftFailing"}},
-	{name: "slow disk", inject: (*site).slowDown, lasts: 20 * time.Second, onlyReference: true,
+	{name: "slow disk", inject: (*site).slowDown, lasts: 20 * time.Second, isPermanent: true, onlyReference: true,
 		stops: victimsDevices, delaysAcks: diskDetection, delaysDrain: diskDetection, warning: api.DiskFailing},
 	{name: "full disk", inject: (*site).fillDisk, hasSmallDisk: true, onlyReference: true,
 		stops: allDrains, delaysAcks: followerLag, delaysDrain: uplinkRetry, gossips: []string{"DiskLow", "FullLanes"}},
@@ -165,7 +165,7 @@ func (s *site) failWrites(g *gateway, _ time.Duration) func() {
 
 func (s *site) slowDown(g *gateway, _ time.Duration) func() {
 	g.flushTime = 3 * time.Second
-	return nil
+	return func() {}
 }
 
 // fillDisk fills the small disk of a gateway with a backlog.

@@ -287,6 +287,7 @@ func (s *site) cutUplinks(gateways ...*gateway) func() {
 	add := func(outages int) {
 		for _, g := range gateways {
 			g.outages += outages
+			g.troubles.badUplink = time.Now()
 		}
 	}
 	add(1)

@@ -88,9 +88,8 @@ func TestFullStack(t *testing.T) {
 	if n == 0 {
 		t.Fatal("no seed is selected: set CISTERN_SIM_SEED, or CISTERN_SIM_SEEDS to 1 or more")
 	}
-	checkForcedFaults(t)
 	drill := os.Getenv("CISTERN_SIM_DRILL")
-	checkDrillName(t, drill)
+	checkNames(t, drill)
 	t.Log("compiling with the overlay: about 2 minutes on two cores the first time, seconds after that")
 	binary, err := overlay.Build(t.Context(), ".", t.TempDir(), productEdits)
 	if err != nil {
@@ -134,26 +133,24 @@ func TestFullStack(t *testing.T) {
 	}
 }
 
-func checkForcedFaults(t *testing.T) {
-	var known []string
+// checkNames fails the test if the environment names a fault or a drill that does not exist.
+func checkNames(t *testing.T, drill string) {
+	var knownFaults, knownDrills []string
 	for _, f := range slices.Concat(faults, budgetFaults) {
-		known = append(known, f.name)
+		knownFaults = append(knownFaults, f.name)
 	}
-	for _, name := range forcedFaults() {
-		if !slices.Contains(known, name) {
-			t.Fatalf("CISTERN_SIM_FAULT: unknown fault %q; these exist: %s", name, strings.Join(known, ","))
+	for _, d := range drills {
+		knownDrills = append(knownDrills, d.name)
+	}
+	check := func(variable, name string, known []string) {
+		if name != "" && !slices.Contains(known, name) {
+			t.Fatalf("%s: unknown name %q; these exist: %s", variable, name, strings.Join(known, ","))
 		}
 	}
-}
-
-func checkDrillName(t *testing.T, name string) {
-	var known []string
-	for _, d := range drills {
-		known = append(known, d.name)
+	for _, name := range forcedFaults() {
+		check("CISTERN_SIM_FAULT", name, knownFaults)
 	}
-	if name != "" && !slices.Contains(known, name) {
-		t.Fatalf("CISTERN_SIM_DRILL: unknown drill %q; these exist: %s", name, strings.Join(known, ","))
-	}
+	check("CISTERN_SIM_DRILL", drill, knownDrills)
 }
 
 func (j job) repeatCommand() string {

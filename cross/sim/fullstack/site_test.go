@@ -204,6 +204,7 @@ func (s *site) run(seed uint64) {
 		return
 	}
 	s.checkGreen(greenWithin - settleTime)
+	s.await("an idle site", func() bool { return s.busyErr() == nil }) // replicas may be moving to a disk that no longer counts as slow
 	s.checkReplicas()
 	s.check()
 	s.checkGreen(greenWithin) // reading all replicas may have found damage
