@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kfake"
 
@@ -19,22 +18,7 @@ import (
 )
 
 // These tests cover the statements of Agent.connect without which a gateway would still start and serve devices.
-
-// Store.UseTime
-func TestRetentionCountsTimeWithoutPower(t *testing.T) {
-	t.Parallel()
-	g := newClockGateway(t, newAgent(t, "[[stream]]\nname = 'mqtt'\ndrain = false\nretention = '1h'\n").config, 1)
-	g.synced.Store(true)
-	g.start()
-	g.publish(0, 3)
-	g.stop()
-
-	g.boot = bootName(2)
-	g.at = g.at.Add(48 * time.Hour)
-	g.start()
-	log := g.agent.store.Log(metadata.PartitionID{Stream: "mqtt"})
-	await.True(t, func() bool { return log.StartOffset() == 3 }, "the records to expire")
-}
+// TestRecordsExpireWithoutPower covers Store.UseTime. Without any of the others, tests of the feature panic.
 
 // Cursors.UpdateReleased: no leader tells a gateway that is no longer a replica how far its records are drained.
 func TestPreviousReplicaReleasesDrainedRecords(t *testing.T) {
