@@ -72,10 +72,11 @@ func (g *gateway) isResponsive() bool {
 }
 
 func (g *gateway) isAbsent() bool {
-	if !g.isResponsive() {
+	p := g.running()
+	if p == nil || !g.isResponsive() {
 		return true
 	}
-	_, voters := g.process.site.Replicated.Voters()
+	_, voters := p.site.Replicated.Voters()
 	inTouch := 0
 	for _, name := range voters {
 		if other := g.s.gatewayNamed(name); other.isResponsive() && g.s.isLinked(g.ip, other.ip) {
