@@ -514,13 +514,15 @@ func (s *site) isLate(m *sentMessage, x delivery) bool {
 func (s *site) commandReorderExcuse(d *subscriber, i int, newer delivery) excuse {
 	x := d.seen[i]
 	m, isOtherConnection := s.traffic.sent[x.n], newer.connectedAt != x.connectedAt
-	predatesSubscription := isOtherConnection && !d.hasSession && m.from.Before(x.connectedAt)
+	predatesSubscription := !d.hasSession && m.from.Before(x.connectedAt)
 	switch {
 	case isOtherConnection && d.hasSession && x.subscription.number > 1 && m.from.Before(newer.subscription.owedFrom()):
 		// The newer message went to a second session, which the site has discarded. Nothing else records that
 		// delivery, so the first session delivers what it holds, commands as well as local messages.
 		return sessionDiscarded
-	case predatesSubscription && (m.local || x.lacksCommands):
+	case predatesSubscription && isOtherConnection && (m.local || x.lacksCommands):
+		return subscriptionStartsEarly
+	case predatesSubscription && m.local && x.lacksLocal:
 		return subscriptionStartsEarly
 	case m.local && !s.traffic.sent[newer.n].local && s.anyDiskLostWrites(m.span):
 		return barrierOnLyingDisk

@@ -61,6 +61,7 @@ type connection struct {
 	connectedAt   time.Time
 	subscription  subscription // the latest when a packet arrived
 	lacksCommands bool         // the gateway could not know the end offset of the commands stream
+	lacksLocal    bool         // the same, for the partition of the device's local messages
 	pause         span         // the gateway's latest pause when a packet arrived
 }
 
@@ -175,7 +176,9 @@ func (s *site) subscribe(d *subscriber) error {
 	if p == nil {
 		return errGatewayDown
 	}
-	conn := connection{connectedAt: time.Now(), lacksCommands: p.lacksCommands()}
+	conn := connection{connectedAt: time.Now()}
+	conn.lacksCommands = p.lacks(metadata.PartitionID{Stream: metadata.CommandsStream})
+	conn.lacksLocal = p.lacks(p.routes.Router().PartitionOf(d.topic()))
 	forks := d.forks
 	if s.hasStaleSession(p, d) && s.accept(subscriptionUnknown) {
 		d.forks++
@@ -259,13 +262,13 @@ func (p *process) session(id string) (session []byte, ok bool) {
 	return session, ok
 }
 
-// lacksCommands reports whether the commands stream has no leader, or the process is cut off from it.
-func (p *process) lacksCommands() bool {
+// lacks reports whether a partition has no leader, or the process is cut off from it.
+func (p *process) lacks(id metadata.PartitionID) bool {
 	if p.s.standalone {
 		return false
 	}
 	image := p.s.image()
-	leader := image.Partition(metadata.PartitionID{Stream: metadata.CommandsStream}).Leader
+	leader := image.Partition(id).Leader
 	return leader == metadata.NoNode || !p.hasQuorum() || p.reach(p.s.gatewayOf(image.Members[leader])) == nil
 }
 

@@ -115,7 +115,23 @@ func (s *site) ackWithin() time.Duration {
 	}
 	// The probes are sent one after another.
 	probes := len(s.gateways) * int(s.stream.Partitions)
-	return ackWithin + s.restartTime() + time.Duration(probes)*s.commitTime()
+	d := ackWithin + s.restartTime() + time.Duration(probes)*s.commitTime()
+	if s.hasSlowDisk() { // they wait behind the small batches that have piled up during the faults
+		d += time.Duration(s.mostHeldRecords()) * s.flushes(1) / 2
+	}
+	return d
+}
+
+// mostHeldRecords returns the longest queue of records that wait for a leader.
+func (s *site) mostHeldRecords() (most int64) {
+	for _, g := range s.gateways {
+		g.serve(func(p *process) {
+			for _, queue := range p.site.Forward.Status().Partitions {
+				most = max(most, queue.Held)
+			}
+		})
+	}
+	return most
 }
 
 // drainWithin is the time from when the probes are acknowledged until they are upstream.
