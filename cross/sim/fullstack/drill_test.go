@@ -189,6 +189,9 @@ func (r *drillRun) outages(w *witness) (acks, drain span) {
 		return span{}, failure
 	case r.stops == victimsDevices && w.g == r.victim:
 		failure.to = failure.to.Add(rejoin + r.s.restartTime())
+		if r.s.stream.Acks != metadata.AcksAll { // it may acknowledge records that it can't replicate
+			return failure, failure
+		}
 		return failure, span{}
 	}
 	return span{}, span{}
