@@ -56,6 +56,9 @@ func (m *Meter) MeasureEach(n int, flush func() error) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.running--
+	if m.last.After(start) { // until then, it was waiting for another flush
+		start = m.last
+	}
 	m.last = time.Now()
 	wasSlow := median(m.took) >= Slow
 	copy(m.took[1:], m.took[:])

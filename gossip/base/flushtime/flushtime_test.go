@@ -2,6 +2,7 @@ package flushtime
 
 import (
 	"errors"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -104,6 +105,27 @@ func TestStalls(t *testing.T) {
 		hasFailed := m.Failing()
 		if flush(0); !hasFailed || m.Failing() {
 			t.Errorf("Fails() is %t after a failed flush and %t after a good one", hasFailed, m.Failing())
+		}
+	})
+}
+
+// Raft writes its log and its snapshots from different goroutines, which take turns.
+func TestWaitForAnotherFlushDoesNotCount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const flush = 300 * time.Millisecond
+		var m Meter
+		var writers sync.WaitGroup
+		for n := range time.Duration(3) {
+			writers.Go(func() {
+				_ = m.Measure(func() error {
+					time.Sleep((n + 1) * flush)
+					return nil
+				})
+			})
+		}
+		writers.Wait()
+		if got := m.Typical(); got != flush {
+			t.Errorf("got %s, want %s", got, flush)
 		}
 	})
 }
