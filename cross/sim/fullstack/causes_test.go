@@ -93,15 +93,7 @@ func (g *gateway) hasBadLink() bool {
 
 func (g *gateway) isDiskSlow() bool {
 	p := g.running()
-	switch {
-	case g.flushTime > healthyFlushTime:
-		return true
-	case p == nil:
-		return false
-	case g.s.flushTimes[slices.Index(g.s.gateways, g)] == healthyFlushTime && p.store.FlushTime() > healthyFlushTime:
-		return true // a commit that starts a segment takes several flushes, and these segments are tiny
-	}
-	return p.stall.isActive()
+	return g.flushTime > healthyFlushTime || (p != nil && p.stall.isActive())
 }
 
 // isDiskDamaged also covers a disk that is full.

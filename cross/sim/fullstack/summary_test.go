@@ -260,7 +260,11 @@ func (p *process) document() (d *api.Document) {
 // committed. Its status can't be right before that.
 func (p *process) isInformed(d *api.Document) bool {
 	awaitsImage := p.hasQuorum() && p.site.Image().Index < p.s.image().Index
-	return d != nil && !awaitsImage && !slices.ContainsFunc(d.Site.Members, func(m api.Member) bool {
+	if d == nil || awaitsImage {
+		return false
+	}
+	trustsDeadLeader := d.Site.Quorum.HasQuorum && !p.hasQuorum()
+	return !trustsDeadLeader && !slices.ContainsFunc(d.Site.Members, func(m api.Member) bool {
 		isUp := m.State == api.MemberAlive || m.State == api.MemberSuspect
 		return isUp != (p.reach(p.s.gatewayNamed(m.Name)) != nil)
 	})
