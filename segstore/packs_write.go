@@ -138,6 +138,7 @@ func (w *packWriter) writePack(span offsets, read source) (*pack, error) {
 
 	out := &packFile{writer: w}
 	named, err := w.writeFile(p, out, span, read)
+	r.lastFileBytes = out.allocated
 
 	l.mu.Lock()
 	defer l.mu.Unlock()

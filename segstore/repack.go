@@ -95,7 +95,7 @@ type repacker struct {
 
 	// The following fields are guarded by lock.
 	nextNumber    uint32
-	writtenBefore int64         // counters.repackWritten at the end of the last attempt
+	lastFileBytes int64         // written to the last pack, and wasted if that failed
 	retryAt       time.Duration // Clock.Mono
 	urgentRetryAt time.Duration // like retryAt, but for a full disk, which rejects records until then
 	// deleteDidNotHelp is set if the file system was still full after a slot was deleted, which means that root
@@ -249,9 +249,6 @@ func (r *repacker) repackOnce(ctx context.Context, isUrgent bool) bool {
 // recordResult saves the error from a pass for Stats and delays the next attempt. The repacker's lock
 // must be held.
 func (r *repacker) recordResult(ctx context.Context, err error) {
-	total := r.stats.repackWritten.Load()
-	written := total - r.writtenBefore
-	r.writtenBefore = total
 	switch {
 	case err == nil:
 		r.failure.Store(nil)
@@ -259,7 +256,7 @@ func (r *repacker) recordResult(ctx context.Context, err error) {
 	case errors.Is(err, ErrFull), noSpace(err): // the estimate was too low, or a lane took the space; a full store is reported elsewhere
 		r.backOff(r.clock.Mono(), retentionInterval)
 	default:
-		delay := time.Duration(written/retryBytesPerSecond) * time.Second
+		delay := time.Duration(r.lastFileBytes/retryBytesPerSecond) * time.Second
 		r.backOff(r.clock.Mono(), min(max(delay, retentionInterval), maxRepackRetry))
 		text := err.Error()
 		if r.failure.Swap(&text) == nil {

@@ -479,9 +479,12 @@ func TestRepackingIsRetriedSoon(t *testing.T) {
 		b.faults.Inject(vfstest.Rule{Op: vfstest.OpWrite, Path: "*.pack.tmp"})
 		b.trickle(200)
 		b.settle()
-		b.stats.repackWritten.Add(wasted)
 		b.clock.advance(repackDelay)
 		b.maintain()
+		if wasted > 0 { // the packs of this test are small
+			b.repacker.lastFileBytes = wasted
+			b.repacker.recordResult(t.Context(), syscall.EIO)
+		}
 		b.faults.Clear()
 		var took time.Duration
 		for ; b.Stats().RepackError != "" && took < time.Hour; took += time.Second {
