@@ -226,9 +226,10 @@ func (s *simulation) mustBeOmitted(r recordID, seen map[recordID]int) bool {
 		return false
 	}
 	// unclean-election: once retention has deleted the start of a history, the log can't tell those records from the
-	// drained ones that had their offsets.
+	// drained or skipped ones that had their offsets.
 	seemsDrained := func(other recordID) bool {
-		return other.offset == r.offset && (seen[other] > 0 || s.broker.lost[other])
+		wasPassed := seen[other] > 0 || s.broker.lost[other] || s.causes.skipped[other]
+		return other.offset == r.offset && wasPassed
 	}
 	return !s.causes.gone[r] || !slices.ContainsFunc(s.causes.abandoned, seemsDrained)
 }

@@ -483,7 +483,7 @@ func TestRegressionSeeds(t *testing.T) {
 		"skip is counted after a rewind": {437914569},
 		// See broker.markForgotten, simulation.markRolledBack and model_oracle_test.go.
 		"rare exceptions": {461738925, 461729969, 461782467, 2023813, 2055292, 911581398, 685841465, 2441, 5996, 13588, 15799, 35122, 37682,
-			700012220, 700014065, 700019887, 700025284, 437925613},
+			700012220, 700014065, 700019887, 700025284, 437925613, 126833215},
 	} {
 		for _, seed := range seeds {
 			if _, err := model(t, seed, mutants{}); err != nil {
