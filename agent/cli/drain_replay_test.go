@@ -104,9 +104,13 @@ func TestReplayMeter(t *testing.T) {
 
 // The end of the session interrupts a replay like Ctrl-C.
 func TestReplayAfterHangup(t *testing.T) {
-	if runtime.GOOS == "windows" || signal.Ignored(syscall.SIGHUP) {
+	if runtime.GOOS == "windows" {
 		t.Skip("needs SIGHUP")
 	}
+	// If the tests run under nohup, the command would ignore the signal. Asking for it once ends that.
+	hangups := make(chan os.Signal, 1)
+	signal.Notify(hangups, syscall.SIGHUP)
+	signal.Stop(hangups)
 	server := &admin.Server{Socket: filepath.Join(t.TempDir(), "s")}
 	server.Replay = func(ctx context.Context, _ api.ReplayRequest, _ func(api.ReplayProgress)) error {
 		self, _ := os.FindProcess(os.Getpid())
