@@ -42,6 +42,7 @@ func execute(ctx context.Context, args []string, s stdio) int {
 	root.SetIn(s.in)
 	root.SetOut(s.out)
 	root.SetErr(s.err)
+	rejectUnknownShells(root) // after SetOut: cobra binds the scripts to the output as it adds the command
 	return printError(s.err, root.ExecuteContext(ctx))
 }
 
@@ -113,4 +114,12 @@ func rejectUnknownTopics(root *cobra.Command) {
 		}
 		return nil
 	}
+}
+
+// rejectUnknownShells makes `cistern completion` fail for an unknown shell, instead of printing help where a script is expected.
+func rejectUnknownShells(root *cobra.Command) {
+	root.InitDefaultCompletionCmd()
+	completion, _, _ := root.Find([]string{"completion"}) // it was just added
+	completion.Args = subcommands
+	completion.RunE = func(c *cobra.Command, _ []string) error { return c.Help() } // cobra checks only commands that can run
 }
