@@ -53,7 +53,8 @@ func TestNextOwnerResetsOpenConnections(t *testing.T) {
 			}
 			c.run(c.upTo(4 * time.Millisecond))
 		}
-		c.loss = 0
+		// Jitter could split the vote after the crash, in some runs only: bucketSeed differs in each process.
+		c.loss, c.delay = 0, func() time.Duration { return time.Millisecond }
 		c.run(3 * time.Second)
 		c.sent = 0
 		if c.run(10 * time.Second); c.sent > 104 {
