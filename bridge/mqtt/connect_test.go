@@ -18,6 +18,7 @@ import (
 	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/problem"
+	"cistern/gossip/base/porttest"
 )
 
 func TestConnackProperties(t *testing.T) {
@@ -240,11 +241,7 @@ func TestLocalhostLeavesIPv6ToALaterListener(t *testing.T) {
 		t.Skip("this host has no IPv6:", err)
 	}
 	ln.Close()
-	if ln, err = net.Listen("tcp", ":0"); err != nil { // finds a port that is free in both versions of IP
-		t.Fatal(err)
-	}
-	ln.Close()
-	_, port, _ := net.SplitHostPort(ln.Addr().String())
+	port := fmt.Sprint(porttest.Number(t))
 	s := New(Config{Listeners: []Listener{{Address: "localhost:" + port}, {Address: "[::1]:" + port}}, Appender: newStore()})
 	if err := s.Listen(); err != nil {
 		t.Fatal(err)

@@ -224,15 +224,17 @@ func withAlias(n uint32) func(*packet.Publish) {
 // under the previous topic.
 func TestAliasOfInvalidTopic(t *testing.T) {
 	for _, topic := range []string{"a/#", "a\xff"} {
-		g := autoCommit(start(t, storeRejectedMessages))
-		c := g.connect(packet.V5, "dev")
-		c.publish("former", 1, 1, withAlias(1))
-		c.publish(topic, 1, 2, withAlias(1), withDup)
-		c.publishAcked("", 3, withAlias(1))
-		c.expectAck(packet.TypePuback)
-		c.expectEnd(packet.ProtocolError)
-		g.wantRejected(t, 1)
-		g.expectRecords(1)
+		synctest.Test(t, func(t *testing.T) { // in a bubble, since the connection waits only for commitWait
+			g := autoCommit(start(t, inMemory, storeRejectedMessages))
+			c := g.connect(packet.V5, "dev")
+			c.publish("former", 1, 1, withAlias(1))
+			c.publish(topic, 1, 2, withAlias(1), withDup)
+			c.publishAcked("", 3, withAlias(1))
+			c.expectAck(packet.TypePuback)
+			c.expectEnd(packet.ProtocolError)
+			g.wantRejected(t, 1)
+			g.expectRecords(1)
+		})
 	}
 }
 
