@@ -22,7 +22,7 @@ Kafka. A gateway needs no configuration: "cistern run" starts one.
 
 // fullHelpEnd follows the global flags in `cistern help all`.
 const fullHelpEnd = `
-"cistern completion" prints a script that completes commands in your shell.
+"cistern completion bash" prints a script that completes commands in that shell.
 Exit status: 0 success; 1 failure; 2 wrong flags, arguments or config;
 3 no running gateway; 4 damage found by check, dump or verify; 5 and 6 see send;
 7 the upstream check failed; 8 the outcome is unknown or partial; 9 try again.

@@ -48,8 +48,8 @@ by partition. All printed records are on disk and acknowledged. In a site, tail
 prints the records of all gateways.
 
 With --json each line is a record with stream, partition, offset, time, topic,
-key, headers and value. A value that is not text is in value_base64. A null
-value has neither field.
+key, headers and value. A payload that is not text is in value_base64. The
+value is then null, as it is for a record without a payload.
 
 --csv is for spreadsheets. Times are in UTC, binary values begin with base64:,
 and a ' is put before text that could run as a formula. If tail fails, the last
