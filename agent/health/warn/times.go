@@ -37,20 +37,13 @@ func (c *check) checkTimes() {
 	for s, p := range c.Partitions() {
 		isNear := p.Times.MaxAge > 0 && p.Backlog.OldestSeconds >= p.Times.MaxAge.Seconds()/2
 		if isNear || kafkasink.EndangersTimestamps(p.Times) {
-			limits.Add(s.Name, limitText(topicOf(p.Target), &p.Times, &c.Uplink))
+			topic, _, _ := strings.CutLast(p.Target, "/") // as in plant/7
+			limits.Add(s.Name, limitText(topic, &p.Times, &c.Uplink))
 		}
 	}
 	for limit, streams := range limits.All() {
 		c.raise(api.UpstreamAdvice, "Old records of %s get new timestamps, because %s.", human.Names(streams), limit)
 	}
-}
-
-// topicOf returns the topic in a drain target like plant/7.
-func topicOf(target string) string {
-	if i := strings.LastIndexByte(target, '/'); i >= 0 {
-		return target[:i]
-	}
-	return target
 }
 
 // limitText describes how a topic treats old records, and the command that changes it.
