@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 
 	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
@@ -116,7 +117,7 @@ func (s *siteLog) notify() {
 	s.mu.Unlock()
 	for _, w := range all {
 		chans.Wake(w)
-		advance(settleTime)
+		synctest.Sleep(settleTime)
 	}
 }
 

@@ -366,18 +366,13 @@ func (g *simGateway) onPossibleDuplicates(u status.InDoubtRange) {
 // settleTime is the time that a gateway needs to react to an event.
 const settleTime = time.Microsecond
 
-// advance advances virtual time and returns once all goroutines are blocked.
-func advance(d time.Duration) {
-	synctest.Sleep(d)
-}
-
 // settle hands the gateways the responses that have reached them, and returns once they have reacted.
 //
 // A seed always produces the same outcome because goroutines receive their events one at a time, each at a
 // different instant. They therefore never run concurrently, and neither do the timers that they set.
 func (s *simulation) settle() {
 	for {
-		advance(settleTime)
+		synctest.Sleep(settleTime)
 		s.broker.mu.Lock()
 		if len(s.broker.completions) == 0 {
 			s.broker.mu.Unlock()
@@ -392,7 +387,7 @@ func (s *simulation) settle() {
 
 // sleep advances virtual time without delivering any requests or responses.
 func (s *simulation) sleep(d time.Duration) {
-	advance(d)
+	synctest.Sleep(d)
 	s.settle()
 }
 

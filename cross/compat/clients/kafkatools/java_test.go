@@ -106,8 +106,8 @@ func TestConnectLosesNothing(t *testing.T) {
 	rigtest.Must(t, err)
 	franz := libraries + "/kafka franz-go "
 	tools := []tool{
-		// Connect 4.1 and its Jetty each stop the REST server in a shutdown hook. In about one exit in 250, Connect's hook
-		// then waits forever in QueuedThreadPool.join, before it has touched its consumer.
+		// Connect and its Jetty each stop the REST server in a shutdown hook. In about one exit in 250 of Connect 4.1, its hook
+		// then waited forever in QueuedThreadPool.join, before it has touched its consumer.
 		{name: "sink", list: franz + "list BOOTSTRAP TOPIC", produce: franz + "produce BOOTSTRAP TOPIC", mayHangAtExit: true},
 		{name: "mirror", list: franz + "list BOOTSTRAP TOPIC", produce: franz + "produce BOOTSTRAP TOPIC",
 			consume: franz + "consume " + upstream.Addr() + " site.TOPIC GROUP", mayDuplicate: true},
