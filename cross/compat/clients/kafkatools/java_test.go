@@ -107,7 +107,7 @@ func TestConnectLosesNothing(t *testing.T) {
 	franz := libraries + "/kafka franz-go "
 	tools := []tool{
 		// Connect and its Jetty each stop the REST server in a shutdown hook. In about one exit in 250 of Connect 4.1, its hook
-		// then waited forever in QueuedThreadPool.join, before it has touched its consumer.
+		// then waited forever in QueuedThreadPool.join, before it had touched its consumer.
 		{name: "sink", list: franz + "list BOOTSTRAP TOPIC", produce: franz + "produce BOOTSTRAP TOPIC", mayHangAtExit: true},
 		{name: "mirror", list: franz + "list BOOTSTRAP TOPIC", produce: franz + "produce BOOTSTRAP TOPIC",
 			consume: franz + "consume " + upstream.Addr() + " site.TOPIC GROUP", mayDuplicate: true},
