@@ -144,3 +144,15 @@ func TestAddressInUseIsNotTaken(t *testing.T) {
 	c.hasOtherHost = false
 	c.awaitOwner(nil, failureBackoff)
 }
+
+// Jitter can split the vote after a crash, which costs a round. docs/reference/virtual-ip.md cites this test's limit.
+func TestFailoverWithJitter(t *testing.T) {
+	for seed := range uint64(3000) {
+		c := newCluster(t, seed, 3, 3)
+		owner := c.awaitOwner(nil, firstOwnerTimeout)
+		c.delay = func() time.Duration { return c.upTo(20 * time.Millisecond) }
+		c.run(2*time.Second + c.upTo(renewInterval))
+		owner.lease = nil
+		c.awaitOwner(owner, 2100*time.Millisecond)
+	}
+}
