@@ -73,3 +73,12 @@ func checkMention(root *cobra.Command, words []string) string {
 	}
 	return ""
 }
+
+// This is not in usage.txtar, because the script has lines that are wider than a terminal.
+func TestCompletionPrintsAScript(t *testing.T) {
+	var out, errOut strings.Builder
+	code := execute(t.Context(), []string{"completion", "bash"}, stdio{out: &out, err: &errOut})
+	if code != 0 || !strings.HasPrefix(out.String(), "# bash completion") {
+		t.Errorf("got exit code %d and %.40q, want 0 and a script; stderr: %s", code, out.String(), errOut.String())
+	}
+}
