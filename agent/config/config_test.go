@@ -325,3 +325,25 @@ func FuzzParse(f *testing.F) {
 		}
 	})
 }
+
+// A value of the wrong type is one mistake, so it gets one error, and none about a value that nobody wrote.
+func TestWrongTypeIsReportedOnce(t *testing.T) {
+	all, _ := readSample()
+	for _, k := range all {
+		if !strings.HasPrefix(k.example, k.key+" = ") {
+			continue // a table
+		}
+		wrong := "1.5"
+		if strings.HasPrefix(k.example, k.key+" = [") {
+			wrong = "[1.5]"
+		}
+		path := join(k.table, k.key)
+		text := strings.ReplaceAll(path, "[0].", " = [{") + " = " + wrong + strings.Repeat("}]", strings.Count(path, "[0]."))
+		_, err := Parse("cistern.toml", []byte(text))
+		found, _ := errors.AsType[configdata.Errors](err)
+		found = slices.DeleteFunc(found, func(e *configdata.Error) bool { return strings.TrimSuffix(e.Key, "[0]") != path })
+		if len(found) != 1 || !strings.HasPrefix(found[0].Problem, "is 1.5;") {
+			t.Errorf("%s: got %v, want only that 1.5 is wrong", text, found)
+		}
+	}
+}

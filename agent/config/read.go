@@ -40,6 +40,8 @@ type document struct {
 	inValue bool                // see readOption
 	ignored []string            // see Config.Ignored
 	errors  configdata.Errors
+
+	mistyped []string // the paths of string arrays that have an error for an entry that is no string
 }
 
 // value is an option's value before and after expanding environment variables.

@@ -162,6 +162,10 @@ func (d *document) readList(path string, values []any, into reflect.Value, k dec
 		d.readValue(p, v, entry, k)
 		into.Set(reflect.Append(into, entry))
 	}
+	isNoString := func(v any) bool { return reflect.ValueOf(v).Kind() != reflect.String }
+	if into.Type().Elem().Kind() == reflect.String && slices.ContainsFunc(values, isNoString) {
+		d.mistyped = append(d.mistyped, path)
+	}
 }
 
 // parseQuantity parses a duration, a size or a number.
