@@ -3,8 +3,11 @@ package admin
 import (
 	"cmp"
 	"context"
-	"encoding/json"
+	jsonv1 "encoding/json"
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"reflect"
@@ -76,22 +79,41 @@ func readRequest(w http.ResponseWriter, r *http.Request, request any, maxBytes i
 	return err
 }
 
-// decodeStrictly decodes the only JSON value in r. An unknown field is an error, because a newer CLI may be
-// asking for something that this version can't do.
+// strictJSON reads what encoding/json writes, but ignores no part of a request. An unknown field may be a newer
+// CLI asking for something that this version can't do.
+var strictJSON = json.JoinOptions(
+	jsonv1.DefaultOptionsV1(),
+	jsonv1.ReportErrorsWithLegacySemantics(false),
+	json.RejectUnknownMembers(true),
+	jsontext.AllowDuplicateNames(false),
+)
+
+// decodeStrictly decodes the only JSON value in r.
 func decodeStrictly(r io.Reader, into any) error {
-	d := json.NewDecoder(r)
-	d.DisallowUnknownFields()
+	d := jsontext.NewDecoder(r, strictJSON)
 	target := into // null sets this to nil; decoded directly, it would pass for an object without fields
-	if err := d.Decode(&target); err != nil {
-		return err
+	if err := json.UnmarshalDecode(d, &target); err != nil {
+		return explainJSON(err)
 	}
 	if target == nil && reflect.TypeOf(into).Elem().Kind() == reflect.Struct {
 		return errors.New("the JSON value must be an object, not null")
 	}
-	if _, err := d.Token(); !errors.Is(err, io.EOF) {
+	if _, err := d.ReadToken(); !errors.Is(err, io.EOF) {
 		return errors.New("the JSON value must be followed by the end of the input")
 	}
 	return nil
+}
+
+// explainJSON replaces an error that names Go types with one that names the place in the request.
+func explainJSON(err error) error {
+	wrong, ok := errors.AsType[*json.SemanticError](err)
+	if !ok {
+		return err
+	}
+	if errors.Is(err, json.ErrUnknownName) {
+		return fmt.Errorf("unknown field %s", wrong.JSONPointer)
+	}
+	return fmt.Errorf("%s has the wrong type or format; see docs/reference/openapi.yaml", cmp.Or(wrong.JSONPointer, "the JSON value"))
 }
 
 // needsOperator reports whether clients of the site port need an operator key for the given mux pattern.

@@ -123,6 +123,12 @@ func TestMalformedRequestsAreRejected(t *testing.T) {
 		{"GET /api/v1/report?gateway=b", "", "has no query parameters"},
 		{"GET /api/v1/devices?site=banana", "", "true or false"},
 		{"POST /api/v1/drain/pause?on=true", "{}", "unknown parameter"},
+		{"POST /api/v1/drain/pause", `{"on":true,"on":false}`, "duplicate"},
+		{"POST /api/v1/drain/pause", `{"on":true,"ON":false}`, "duplicate"},
+		{"POST /api/v1/drain/pause", `{"onn":true}`, "unknown field /onn"},
+		{"POST /api/v1/drain/pause", `{"on":"yes"}`, "/on has the wrong type"},
+		{"POST /api/v1/drain/pause", `{"partition":4294967296}`, "/partition has the wrong type"},
+		{"POST /api/v1/drain/pause", `[]`, "the JSON value has the wrong type"},
 		{"POST /api/v1/drain/pause", `{"on":true} junk`, "end of the input"},
 		{"POST /api/v1/drain/pause", `{"on":true}{"on":false}`, "end of the input"},
 	} {
