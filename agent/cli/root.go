@@ -104,13 +104,17 @@ func unknownCommand(c *cobra.Command, args []string) error {
 	return usageError(hint, "unknown command %q", args[0])
 }
 
-// rejectUnknownTopics makes `cistern help TYPO` fail as `cistern TYPO` does, instead of printing the overview.
+// rejectUnknownTopics makes `cistern help TYPO` fail as `cistern TYPO` does, instead of printing the parent's help.
 func rejectUnknownTopics(root *cobra.Command) {
 	root.InitDefaultHelpCmd()
 	help, _, _ := root.Find([]string{"help"}) // it was just added
 	help.Args = func(_ *cobra.Command, topic []string) error {
-		if found, _, _ := root.Find(topic); found == root && len(topic) > 0 {
-			return unknownCommand(root, topic)
+		found, rest, _ := root.Find(topic)
+		if found == root && len(rest) > 0 {
+			return unknownCommand(root, rest)
+		}
+		if found.HasSubCommands() {
+			return found.ValidateArgs(rest)
 		}
 		return nil
 	}
