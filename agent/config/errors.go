@@ -30,8 +30,8 @@ func (d *document) err() error {
 
 // fail records an error for the option at path. If no file sets the option, the error points at its table.
 func (d *document) fail(path, hint, problem string, args ...any) {
-	if slices.Contains(d.mistyped, path) {
-		return // an entry of the wrong type was read as "", and this error may only be about that
+	if slices.Contains(d.badArrays, path) {
+		return // the bad entry has its own error. It was left empty, and this error may only be about that
 	}
 	at := d.positionOf(path)
 	d.errors = append(d.errors, &configdata.Error{File: at.file, Line: at.line, Column: at.column, Key: path, Problem: fmt.Sprintf(problem, args...), Hint: hint})

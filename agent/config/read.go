@@ -41,7 +41,7 @@ type document struct {
 	ignored []string            // see Config.Ignored
 	errors  configdata.Errors
 
-	mistyped []string // the paths of string arrays that have an error for an entry that is no string
+	badArrays []string // the paths of string arrays with an entry that could not be read
 }
 
 // value is an option's value before and after expanding environment variables.

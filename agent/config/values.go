@@ -143,6 +143,7 @@ func (d *document) readList(path string, values []any, into reflect.Value, k dec
 	}
 	into.SetZero()
 	maps.DeleteFunc(d.written, func(p string, _ value) bool { return strings.HasPrefix(p, path+"[") })
+	before := len(d.errors)
 	for i, v := range values {
 		p := fmt.Sprintf("%s[%d]", path, i)
 		entry := reflect.New(into.Type().Elem()).Elem()
@@ -162,9 +163,8 @@ func (d *document) readList(path string, values []any, into reflect.Value, k dec
 		d.readValue(p, v, entry, k)
 		into.Set(reflect.Append(into, entry))
 	}
-	isNoString := func(v any) bool { return reflect.ValueOf(v).Kind() != reflect.String }
-	if into.Type().Elem().Kind() == reflect.String && slices.ContainsFunc(values, isNoString) {
-		d.mistyped = append(d.mistyped, path)
+	if into.Type().Elem().Kind() == reflect.String && len(d.errors) > before {
+		d.badArrays = append(d.badArrays, path)
 	}
 }
 
