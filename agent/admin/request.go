@@ -71,7 +71,7 @@ func readRequest(w http.ResponseWriter, r *http.Request, request any, maxBytes i
 	control := http.NewResponseController(w)
 	_ = control.SetReadDeadline(time.Now().Add(api.ReadTimeout))
 	err := decodeStrictly(http.MaxBytesReader(w, r.Body, maxBytes), request)
-	if err == nil || errors.Is(err, io.EOF) {
+	if err == nil {
 		// Clear the deadline. net/http keeps reading to detect when the client closes the connection, and
 		// would cancel the request if that read timed out.
 		_ = control.SetReadDeadline(time.Time{})
@@ -90,16 +90,12 @@ var strictJSON = json.JoinOptions(
 
 // decodeStrictly decodes the only JSON value in r.
 func decodeStrictly(r io.Reader, into any) error {
-	d := jsontext.NewDecoder(r, strictJSON)
 	target := into // null sets this to nil; decoded directly, it would pass for an object without fields
-	if err := json.UnmarshalDecode(d, &target); err != nil {
+	if err := json.UnmarshalRead(r, &target, strictJSON); err != nil {
 		return explainJSON(err)
 	}
 	if target == nil && reflect.TypeOf(into).Elem().Kind() == reflect.Struct {
 		return errors.New("the JSON value must be an object, not null")
-	}
-	if _, err := d.ReadToken(); !errors.Is(err, io.EOF) {
-		return errors.New("the JSON value must be followed by the end of the input")
 	}
 	return nil
 }

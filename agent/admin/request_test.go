@@ -129,8 +129,8 @@ func TestMalformedRequestsAreRejected(t *testing.T) {
 		{"POST /api/v1/drain/pause", `{"on":"yes"}`, "/on has the wrong type"},
 		{"POST /api/v1/drain/pause", `{"partition":4294967296}`, "/partition has the wrong type"},
 		{"POST /api/v1/drain/pause", `[]`, "the JSON value has the wrong type"},
-		{"POST /api/v1/drain/pause", `{"on":true} junk`, "end of the input"},
-		{"POST /api/v1/drain/pause", `{"on":true}{"on":false}`, "end of the input"},
+		{"POST /api/v1/drain/pause", `{"on":true} junk`, "after top-level value"},
+		{"POST /api/v1/drain/pause", `{"on":true}{"on":false}`, "after top-level value"},
 	} {
 		method, path, _ := strings.Cut(c.request, " ")
 		w := httptest.NewRecorder()
@@ -213,9 +213,11 @@ func (c *timedConn) SetReadDeadline(t time.Time) error { c.deadline = t; return 
 
 // The read deadline is cleared only after the whole body has been read.
 func TestReadDeadlines(t *testing.T) {
-	for err, hasDeadline := range map[error]bool{io.EOF: false, os.ErrDeadlineExceeded: true} {
+	timedOut := io.MultiReader(strings.NewReader("{}"), iotest.ErrReader(os.ErrDeadlineExceeded))
+	for err, body := range map[error]io.Reader{nil: strings.NewReader("{}"), os.ErrDeadlineExceeded: timedOut} {
 		var conn timedConn
-		r := &http.Request{Body: io.NopCloser(iotest.ErrReader(err))}
+		hasDeadline := err != nil
+		r := &http.Request{Body: io.NopCloser(body)}
 		if got := readRequest(&conn, r, new(api.MemberRequest), api.DefaultMaxRequestBytes); !errors.Is(got, err) || conn.deadline.IsZero() == hasDeadline {
 			t.Errorf("request whose body ends with %v: got %v, deadline %v; want a deadline: %t", err, got, conn.deadline, hasDeadline)
 		}
