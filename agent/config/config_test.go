@@ -347,3 +347,13 @@ func TestWrongTypeIsReportedOnce(t *testing.T) {
 		}
 	}
 }
+
+// An error must not seem to reject a value that it lists as allowed.
+func TestNumberOfTheWrongType(t *testing.T) {
+	for value, want := range map[string]string{`"1"`: "remove the quotes", "1.0": "is 1.0;"} {
+		_, err := Parse("f", []byte("[[stream]]\nname = 'mqtt'\nacks = "+value))
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("acks = %s: got %v, want %q", value, err, want)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package config
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 
@@ -99,6 +100,13 @@ func (d *document) failValue(path string, v any, k declaration) {
 	case string:
 		v = fmt.Sprintf("%.40q", typed)
 		hint = cmp.Or(didYouMean(strings.ToLower(typed), strings.Split(strings.ReplaceAll(k.allowed, `"`, ""), ", ")), hint)
+		if slices.Contains(k.choices(), typed) {
+			hint = "remove the quotes"
+		}
+	case float64:
+		if typed == math.Trunc(typed) {
+			v = fmt.Sprintf("%.1f", typed) // 1.0 is wrong where 1 is allowed
+		}
 	case []any:
 		v = "an array"
 	case map[string]any:
