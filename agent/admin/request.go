@@ -8,9 +8,9 @@ import (
 	"encoding/json/v2"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"reflect"
+	"slices"
 	"strings"
 	"time"
 
@@ -70,13 +70,13 @@ func (s *Server) serveJSON(route *api.Route, w http.ResponseWriter, r *http.Requ
 func readRequest(w http.ResponseWriter, r *http.Request, request any, maxBytes int64) error {
 	control := http.NewResponseController(w)
 	_ = control.SetReadDeadline(time.Now().Add(api.ReadTimeout))
-	err := decodeStrictly(http.MaxBytesReader(w, r.Body, maxBytes), request)
-	if err == nil {
-		// Clear the deadline. net/http keeps reading to detect when the client closes the connection, and
-		// would cancel the request if that read timed out.
-		_ = control.SetReadDeadline(time.Time{})
+	if err := json.UnmarshalRead(http.MaxBytesReader(w, r.Body, maxBytes), request, strictJSON); err != nil {
+		return explainJSON(err)
 	}
-	return err
+	// Clear the deadline. net/http keeps reading to detect when the client closes the connection, and
+	// would cancel the request if that read timed out.
+	_ = control.SetReadDeadline(time.Time{})
+	return nil
 }
 
 // strictJSON reads what encoding/json writes, but ignores no part of a request. An unknown field may be a newer
@@ -84,32 +84,40 @@ func readRequest(w http.ResponseWriter, r *http.Request, request any, maxBytes i
 var strictJSON = json.JoinOptions(
 	jsonv1.DefaultOptionsV1(),
 	jsonv1.ReportErrorsWithLegacySemantics(false),
+	json.MatchCaseInsensitiveNames(false),
 	json.RejectUnknownMembers(true),
 	jsontext.AllowDuplicateNames(false),
+	json.WithUnmarshalers(json.UnmarshalFromFunc(rejectNull)),
 )
 
-// decodeStrictly decodes the only JSON value in r.
-func decodeStrictly(r io.Reader, into any) error {
-	target := into // null sets this to nil; decoded directly, it would pass for an object without fields
-	if err := json.UnmarshalRead(r, &target, strictJSON); err != nil {
-		return explainJSON(err)
+// rejectNull rejects null for a value that can't be nil. A script's `"dry_run": null` must not pass for false.
+func rejectNull(d *jsontext.Decoder, into any) error {
+	nullable := []reflect.Kind{reflect.Pointer, reflect.Slice, reflect.Map, reflect.Interface}
+	if d.PeekKind() == jsontext.KindNull && !slices.Contains(nullable, reflect.TypeOf(into).Elem().Kind()) {
+		return errNull
 	}
-	if target == nil && reflect.TypeOf(into).Elem().Kind() == reflect.Struct {
-		return errors.New("the JSON value must be an object, not null")
-	}
-	return nil
+	return errors.ErrUnsupported // decode it as usual
 }
+
+var errNull = errors.New("must not be null")
 
 // explainJSON replaces an error that names Go types with one that names the place in the request.
 func explainJSON(err error) error {
+	if large, ok := errors.AsType[*http.MaxBytesError](err); ok {
+		return fmt.Errorf("it is larger than %d bytes", large.Limit)
+	}
 	wrong, ok := errors.AsType[*json.SemanticError](err)
 	if !ok {
 		return err
 	}
-	if errors.Is(err, json.ErrUnknownName) {
-		return fmt.Errorf("unknown field %s", wrong.JSONPointer)
+	place := cmp.Or(wrong.JSONPointer, "the JSON value")
+	switch {
+	case errors.Is(err, json.ErrUnknownName):
+		return fmt.Errorf("unknown field %s", place)
+	case errors.Is(err, errNull):
+		return fmt.Errorf("%s %w", place, errNull)
 	}
-	return fmt.Errorf("%s has the wrong type or format; see docs/reference/openapi.yaml", cmp.Or(wrong.JSONPointer, "the JSON value"))
+	return fmt.Errorf("%s has the wrong type or format; see docs/reference/openapi.yaml", place)
 }
 
 // needsOperator reports whether clients of the site port need an operator key for the given mux pattern.
