@@ -356,4 +356,7 @@ func TestNumberOfTheWrongType(t *testing.T) {
 			t.Errorf("acks = %s: got %v, want %q", value, err, want)
 		}
 	}
+	if _, err := Parse("f", []byte(`mqtt.listener = [{websocket = ""}]`)); err == nil || strings.Contains(err.Error(), "quotes") {
+		t.Errorf("empty string for a boolean: got %v, want an error without a hint about quotes", err)
+	}
 }

@@ -100,7 +100,7 @@ func (d *document) failValue(path string, v any, k declaration) {
 	case string:
 		v = fmt.Sprintf("%.40q", typed)
 		hint = cmp.Or(didYouMean(strings.ToLower(typed), strings.Split(strings.ReplaceAll(k.allowed, `"`, ""), ", ")), hint)
-		if slices.Contains(k.choices(), typed) {
+		if k.allowed != "" && slices.Contains(k.choices(), typed) {
 			hint = "remove the quotes"
 		}
 	case float64:
