@@ -94,15 +94,21 @@ func (s *Site) kafkaAdmin(t *testing.T) *kadm.Client {
 	return kadm.NewClient(client)
 }
 
-// limitMessageBytes sets the size limit of rejectedStream's Kafka topic, which it creates if necessary.
-func limitMessageBytes(t *testing.T, s *Site, limit string) {
+// upstreamAdmin returns a client of the upstream that bypasses the uplink.
+func upstreamAdmin(t *testing.T, s *Site) *kadm.Client {
 	t.Helper()
 	client, err := fakekafka.NewReader(s.Upstream.Address()).Client()
 	must(t, err)
-	defer client.Close()
-	admin := kadm.NewClient(client)
+	t.Cleanup(client.Close)
+	return kadm.NewClient(client)
+}
+
+// limitMessageBytes sets the size limit of rejectedStream's Kafka topic, which it creates if necessary.
+func limitMessageBytes(t *testing.T, s *Site, limit string) {
+	t.Helper()
+	admin := upstreamAdmin(t, s)
 	admin.CreateTopic(await.Context(t), 1, 1, map[string]*string{"retention.ms": new("-1")}, rejectedStream)
-	_, err = admin.AlterTopicConfigs(await.Context(t), []kadm.AlterConfig{{Name: "max.message.bytes", Value: &limit}}, rejectedStream)
+	_, err := admin.AlterTopicConfigs(await.Context(t), []kadm.AlterConfig{{Name: "max.message.bytes", Value: &limit}}, rejectedStream)
 	must(t, err)
 }
 
@@ -124,6 +130,30 @@ func awaitSiteConfig(t *testing.T, g *Gateway, revision int64) {
 func awaitBacklog(t *testing.T, s *Site, records int64) {
 	t.Helper()
 	awaitView(t, s, func(v *rig.View) bool { return v.Backlog() == records })
+}
+
+// awaitUpstreamCount waits until a Kafka topic has exactly this many records.
+func awaitUpstreamCount(t *testing.T, s *Site, topic string, records int64) {
+	t.Helper()
+	poll(t, func() bool {
+		n, err := s.Upstream.Count(t.Context(), topic)
+		return err == nil && n == records
+	}, "%d records in the topic %s", records, topic)
+}
+
+// awaitLeftBehind waits until a gateway reports that secondCluster has unexpectedly replaced a cluster with this many records.
+func awaitLeftBehind(t *testing.T, g *Gateway, records int64) {
+	t.Helper()
+	awaitState(t, g, fmt.Sprint(records, " records that only the previous cluster has"), func(d *api.Document) bool {
+		var sum int64
+		for _, b := range d.Uplink.LeftBehind {
+			if !b.Unplanned {
+				return false
+			}
+			sum += b.Stored
+		}
+		return d.Uplink.ClusterID == secondCluster && sum == records
+	})
 }
 
 // awaitVerified waits until `cistern verify` finds the site complete up to now. The gateways have to report often.

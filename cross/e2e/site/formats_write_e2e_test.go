@@ -27,17 +27,21 @@ func TestWriteFixtures(t *testing.T) {
 	must(t, err)
 	dir := filepath.Join(fixtureDir, previousCommit[:12])
 	must(t, os.Mkdir(dir, 0o755))
-	for archive, n := range fixtureSites {
-		t.Run(archive, func(t *testing.T) {
+	for _, f := range fixtures {
+		t.Run(f.archive, func(t *testing.T) {
 			t.Parallel()
-			s := newFixtureSite(n)
+			s := f.newSite()
 			s.beforeStart = func() { s.programs.Cistern = binary }
-			startSiteWith(t, n, s)
-			fillWithUplink(t, s)
-			fillDuringOutage(t, s)
-			saveFixture(t, s, filepath.Join(dir, archive))
+			f.fill(t, startSiteWith(t, f.gateways, s))
+			saveFixture(t, s, filepath.Join(dir, f.archive))
 		})
 	}
+}
+
+// fillOutage stores each kind of state, and leaves a backlog.
+func fillOutage(t *testing.T, s *Site) {
+	fillWithUplink(t, s)
+	fillDuringOutage(t, s)
 }
 
 func fillWithUplink(t *testing.T, s *Site) {
@@ -59,13 +63,17 @@ func fillWithUplink(t *testing.T, s *Site) {
 	commander.Expect("pending", downlink.Pending)
 
 	limitMessageBytes(t, s, "10")
-	camera := s.connect(t, g, "camera")
-	awaitToken(t, camera.Publish(rejectedStream+"/1", 1, false, "too large"))
-	camera.Disconnect(0)
+	publishPicture(t, s)
 	awaitView(t, s, func(v *rig.View) bool {
 		return v.Partitions[metadata.PartitionID{Stream: rejectedStream}].InDLQ == 1
 	})
 	awaitBacklog(t, s, 0)
+}
+
+func publishPicture(t *testing.T, s *Site) {
+	camera := s.connect(t, s.Gateways[0], "camera")
+	awaitToken(t, camera.Publish(rejectedStream+"/1", 1, false, "too large"))
+	camera.Disconnect(0)
 }
 
 func fillDuringOutage(t *testing.T, s *Site) {
@@ -102,6 +110,47 @@ func takeRaftSnapshots(t *testing.T, s *Site) {
 			return err == nil && strings.Contains(string(db), "format_raft") // a field of snapshots, which no status shows
 		}, "a Raft snapshot on %s", g.Gateway.Name)
 	}
+}
+
+// fillPromoted promotes a standby that lacks the last readings. The previous primary returns with them, and orphans its
+// logs, but the uplink is down.
+func fillPromoted(t *testing.T, s *Site) {
+	p := &pair{Site: s, t: t, primary: s.Gateways[0], standby: s.Gateways[1]}
+	p.awaitRoles()
+	s.publishRounds(t, drainedRounds)
+	awaitIdle(t, s)
+	s.Uplink.Cut()
+	must(t, p.standby.Terminate()) // saves its high watermarks, which the promotion puts into the possible loss
+	s.publishRounds(t, journalRounds)
+	p.primary.Kill()
+
+	p.promote()
+	must(t, p.primary.Start(t.Context()))
+	must(t, p.standby.Start(t.Context()))
+	p.awaitRoles()
+	awaitState(t, p.primary, "a warning of a possible loss", mayHaveLost)
+}
+
+// fillReplacedKafka replaces the upstream with an empty cluster at the same address. The picture is replayed to it, but
+// the earlier readings are not.
+func fillReplacedKafka(t *testing.T, s *Site) {
+	g := s.Gateways[0]
+	s.publishRounds(t, drainedRounds)
+	publishPicture(t, s)
+	awaitBacklog(t, s, 0)
+
+	s.Uplink.Cut()
+	s.Upstream.Kill()
+	must(t, os.RemoveAll(filepath.Join(s.dir, "upstream")))
+	s.Upstream.Cluster = secondCluster
+	must(t, s.Upstream.Start())
+	s.Uplink.Restore(s.Upstream.Address())
+
+	s.publishRounds(t, journalRounds)
+	awaitBacklog(t, s, 0)
+	awaitLeftBehind(t, g, drainedRounds*fixtureTopics+1)
+	mustRun(t, g, "drain", "replay", "--since", "beginning", "--stream", rejectedStream)
+	awaitLeftBehind(t, g, drainedRounds*fixtureTopics)
 }
 
 // saveFixture stops the first gateway cleanly and kills the others, so that a site has both kinds of directory.
