@@ -154,6 +154,11 @@ func (n *Network) CutOff(a *Host, others ...*Host) error {
 	return nil
 }
 
+// CutLargeFrames drops the frames of more than 1,000 bytes from one host to another, until the cuts change.
+func (n *Network) CutLargeFrames(from, to *Host) error {
+	return n.nft(fmt.Sprintf("add rule bridge site forward iifname %q oifname %q meta length > 1000 counter name cut drop\n", from.port, to.port))
+}
+
 // EndCuts removes all cuts. Unplugged hosts stay unplugged.
 func (n *Network) EndCuts() error {
 	n.mu.Lock()
