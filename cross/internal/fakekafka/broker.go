@@ -4,6 +4,8 @@
 //
 // The broker can keep its data in a directory, so that it can be killed and restarted. It can also advertise
 // the address of a proxy in its metadata, which is where clients connect after their first request.
+//
+// It enforces the quotas that AlterClientQuotas sets for client IDs, as package quotatest describes.
 package fakekafka
 
 import (
@@ -17,6 +19,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kversion"
+
+	"cistern/bridge/kafka/quotatest"
 )
 
 // Options configures a broker.
@@ -51,7 +55,7 @@ func Serve(ctx context.Context, o Options, ready func(address string)) error {
 		kfake.DefaultNumPartitions(max(1, o.Partitions)),
 		kfake.ClusterID(cmp.Or(o.Cluster, defaultClusterID)),
 		kfake.MaxVersions(kversion.V4_2_0()), // the latest release
-		kfake.ListenFn(func(network, _ string) (net.Listener, error) {
+		kfake.ListenFn(new(quotatest.Quotas).Listen(func(network, _ string) (net.Listener, error) {
 			config := net.ListenConfig{KeepAlive: 2 * time.Hour} // like Kafka on Linux; Go would probe every 15 s
 			l, err := config.Listen(ctx, network, o.Listen)
 			if err != nil {
@@ -59,7 +63,7 @@ func Serve(ctx context.Context, o Options, ready func(address string)) error {
 			}
 			listener = &advertisedListener{Listener: l, advertise: o.Advertise}
 			return listener, nil
-		}),
+		})),
 	}
 	if o.Dir != "" {
 		opts = append(opts, kfake.DataDir(o.Dir))

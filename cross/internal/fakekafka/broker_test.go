@@ -6,7 +6,12 @@ import (
 	"net"
 	"testing"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
+
+	"cistern/gossip/base/await"
 )
 
 // start starts a broker that runs until the test finishes or stop is called.
@@ -106,5 +111,32 @@ func TestServeRejectsNonLoopbackAddress(t *testing.T) {
 	err := Serve(t.Context(), Options{Listen: "0.0.0.0:0"}, func(string) { t.Error("the broker is listening on 0.0.0.0") })
 	if err == nil {
 		t.Error("got no error for 0.0.0.0")
+	}
+}
+
+// Like Kafka, the broker responds to a Fetch over the quota with a throttle time, and neither an error nor partitions.
+func TestQuota(t *testing.T) {
+	address, _ := start(t, Options{Listen: "127.0.0.1:0"})
+	produce(t, address, "plant", 1)
+	client, err := NewReader(address).Client(kgo.ClientID("limited"), kgo.MaxVersions(kversion.V2_8_0()))
+	await.NoError(t, err)
+	defer client.Close()
+	_, err = kadm.NewClient(client).AlterClientQuotas(t.Context(), []kadm.AlterClientQuotaEntry{{
+		Entity: kadm.ClientQuotaEntity{{Type: "client-id", Name: new("limited")}},
+		Ops:    []kadm.AlterClientQuotaOp{{Key: "consumer_byte_rate", Value: 1}},
+	}})
+	await.NoError(t, err)
+
+	req := kmsg.NewPtrFetchRequest()
+	req.Topics = []kmsg.FetchRequestTopic{{Topic: "plant", Partitions: []kmsg.FetchRequestTopicPartition{kmsg.NewFetchRequestTopicPartition()}}}
+	resp, err := req.RequestWith(t.Context(), client.SeedBrokers()[0])
+	await.NoError(t, err)
+	if resp.ThrottleMillis == 0 || resp.ErrorCode != 0 || len(resp.Topics) > 0 {
+		t.Errorf("got %+v, want only a throttle time", resp)
+	}
+	records := 0
+	await.NoError(t, NewReader(address).Each(await.Context(t), "plant", func(Record) { records++ }))
+	if records != 1 {
+		t.Errorf("another client got %d records, want 1", records)
 	}
 }
