@@ -307,6 +307,7 @@ var examples = []struct {
 		s.Uplink.TooOld, s.Uplink.Fallbacks = "the brokers lack DescribeProducers", []status.Fallback{{Name: drain.NoLeases}}
 		s.ReportError, s.Uplink.Drops = `no permission to write to topic "cistern.status"`, "it supports only MQTT 3.1.1"
 	}},
+	{"a quota in Kafka", standalone, func(s state) { s.Uplink.ReadQuota = kafka.ErrThrottled.Error() }},
 	{"topics", standalone, func(s state) {
 		s.Uplink.Created, s.SmallPackets = []string{"alarms"}, true
 		s.p.Target, s.p.Times = "mqtt/0", status.TimestampPolicy{MaxAge: 7 * 24 * time.Hour, Setting: "retention.ms"}

@@ -141,8 +141,8 @@ type Upstream struct {
 	Lease *lease.Entry
 }
 
-// ErrUnavailable is returned by a [Reader] if the upstream does not support or does not permit a request. The
-// lookup continues without the result.
+// ErrUnavailable is returned by a [Reader] if the upstream does not support or does not permit a request, or if its
+// quota withholds the response. The lookup continues without the result.
 var ErrUnavailable = errors.New("not available upstream")
 
 // ErrTopicDeleted is returned by [Upstream.ReaderFor].

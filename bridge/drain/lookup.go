@@ -2,6 +2,7 @@ package drain
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -110,6 +111,9 @@ func (l *lookup) find(ctx context.Context, r flowState, d doubtScope) (lookupRes
 	case err != nil:
 	case listed:
 		err = l.followProducer(ctx, &found, producer)
+		if err == nil && found.Position < r.Position && l.cannotRead { // the anchor may be there
+			l.markUnknown(&found, r.Position)
+		}
 	default:
 		err = l.search(ctx, &found, d)
 	}
@@ -242,8 +246,13 @@ func (l *lookup) search(ctx context.Context, found *lookupResult, d doubtScope) 
 		return err
 	}
 	if !intact {
-		return l.searchAfterLoss(ctx, found, d)
+		return l.searchAfterLoss(ctx, found, d, hasLease)
 	}
+	return l.searchBeyondAcked(ctx, found, d, hasLease)
+}
+
+// searchBeyondAcked continues a search for a flow whose acknowledged records are present.
+func (l *lookup) searchBeyondAcked(ctx context.Context, found *lookupResult, d doubtScope, hasLease bool) error {
 	if found.hasAcked() {
 		found.intactBelow = found.UpstreamOffset
 	}
@@ -328,7 +337,7 @@ func (l *lookup) hasLastAcked(ctx context.Context, r *flowState) (bool, error) {
 	case r.UpstreamOffset < l.start:
 		return l.isDeletedByRetention(ctx, r)
 	case !r.Anchored: // there is no offset to check, so it takes a search, if one is possible
-		return l.cannotIdentifyBatches(), nil
+		return l.cannotIdentifyBatches() && !l.isForgottenTooSoon(ctx, r), ctx.Err()
 	}
 	s, err := l.scan(ctx, &r.Cursor, r.UpstreamOffset-1, r.UpstreamOffset, math.MaxInt64)
 	if err != nil {
@@ -339,7 +348,19 @@ func (l *lookup) hasLastAcked(ctx context.Context, r *flowState) (bool, error) {
 		l.cannotScan, err = l.hasRecordAt(ctx, r.Mask.sentBefore(r.Position), r.UpstreamOffset-1)
 	}
 	justDeleted := r.UpstreamOffset == l.start // retention has stopped right after the batch
-	return s.next >= r.Position || justDeleted || l.cannotScan, err
+	isAssumed := l.cannotScan && !l.isForgottenTooSoon(ctx, r)
+	return s.next >= r.Position || justDeleted || isAssumed, cmp.Or(err, ctx.Err())
+}
+
+// isForgottenTooSoon reports whether the upstream lists producers, but not that of the flow's recent records. If the
+// log can't be read, that is the only sign that they were lost.
+func (l *lookup) isForgottenTooSoon(ctx context.Context, r *flowState) bool {
+	isOwn := func(p ProducerState) bool { return p.ID == r.Producer }
+	if !l.cannotRead || len(l.producers) == 0 || slices.ContainsFunc(l.producers, isOwn) {
+		return false
+	}
+	last, ok := l.recordAt(ctx, r.Mask.sentBefore(r.Position))
+	return ok && l.isRecent(last.earliest)
 }
 
 // isDeletedByRetention reports whether upstream retention, which has passed r.UpstreamOffset, explains why there is
@@ -472,7 +493,7 @@ func (l *lookup) listsProducerAsOldAs(timestamp int64) bool {
 
 // searchAfterLoss searches for a flow's last batch when the last acknowledged one is no longer at its offset,
 // or its offset is unknown.
-func (l *lookup) searchAfterLoss(ctx context.Context, found *lookupResult, d doubtScope) error {
+func (l *lookup) searchAfterLoss(ctx context.Context, found *lookupResult, d doubtScope, hasLease bool) error {
 	until := max(found.Position, d.end)
 	// A restore leaves the surviving batches before the pivot. But there may be others after it: those in doubt, and
 	// those that are known only from the producer list. So the search goes both ways.
@@ -499,6 +520,14 @@ func (l *lookup) searchAfterLoss(ctx context.Context, found *lookupResult, d dou
 		return err
 	}
 	s := before.followedBy(after)
+	if !found.Anchored && l.cannotRead && s.next < found.Position { // the search may have been only a precaution
+		switch intact, err := l.hasLastAcked(ctx, &found.flowState); {
+		case err != nil:
+			return err
+		case intact:
+			return l.searchBeyondAcked(ctx, found, d, hasLease)
+		}
+	}
 	if s.isFound() {
 		s.moveCursor(&found.Cursor)
 		found.intactBelow = found.UpstreamOffset
@@ -506,12 +535,17 @@ func (l *lookup) searchAfterLoss(ctx context.Context, found *lookupResult, d dou
 		s.hasGaps = s.hasGaps || mayBeDeleted // finding nothing proves no loss if retention may have taken the batch
 		found.rewind(l.firstStored(&found.flowState), l.end)
 	}
-	found.unknown = l.isPartial(s) && found.Position < until
-	if found.unknown {
-		found.InDoubt = true // a later lookup may find them after all, and let retention delete them
-		l.reportUnknown(found, until)
+	if l.isPartial(s) && found.Position < until {
+		l.markUnknown(found, until)
 	}
 	return nil
+}
+
+// markUnknown reports that the records from the cursor up to end, which include acknowledged ones, are unknown.
+func (l *lookup) markUnknown(found *lookupResult, end int64) {
+	found.unknown = true
+	found.InDoubt = true // a later lookup may find them after all, and let retention delete them
+	l.reportUnknown(found, end)
 }
 
 // firstStored returns the first offset that a flow sent under its producer ID and that is still in the log.

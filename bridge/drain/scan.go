@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"cistern/gossip/base/retry"
 	"cistern/segstore/batch"
 )
 
@@ -34,17 +33,13 @@ const (
 	minScanBytes = 64 << 10
 )
 
-// Fetch sizes and retries for a scan.
+// Fetch sizes for a scan.
 const (
 	// The fetch size doubles from minFetchBytes up to maxFetchBytes as long as each fetch takes less than
 	// fastFetch.
 	minFetchBytes = 16 << 10
 	maxFetchBytes = 1 << 20
 	fastFetch     = 2 * time.Second
-	// An empty fetch is tried up to maxEmptyFetches times, because that is how a broker responds to a client
-	// that is over its quota.
-	maxEmptyFetches = 3
-	emptyFetchDelay = time.Second
 	// minBackwardSpan is the number of offsets covered by the second step of a backward scan. The first step
 	// covers one offset, and later steps double in size.
 	minBackwardSpan = 1024
@@ -315,17 +310,8 @@ func (l *lookup) fetch(ctx context.Context, c *Cursor, offset int64, single bool
 	if !mayRead {
 		return nil, err
 	}
-	var bytes int
 	start := time.Now()
-	for tries := 1; ; tries++ {
-		headers, bytes, err = l.up.Reader.Headers(ctx, offset, size)
-		if err != nil || len(headers) > 0 || tries == maxEmptyFetches {
-			break
-		}
-		if err = retry.Sleep(ctx, emptyFetchDelay); err != nil {
-			break
-		}
-	}
+	headers, bytes, err := l.up.Reader.Headers(ctx, offset, size)
 	switch took := time.Since(start); {
 	case errors.Is(err, ErrUnavailable):
 		l.cannotRead = true

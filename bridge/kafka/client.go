@@ -18,13 +18,15 @@ import (
 	"cistern/gossip/transport/rpc"
 )
 
-// Client sends requests to one cluster. It is safe for concurrent use and never retries. The package
+// Client sends requests to one cluster. It is safe for concurrent use. The package
 // documentation lists the request errors that its methods have in common.
 type Client struct {
 	cfg Config
 
 	hasUsedTLS atomic.Bool // a TLS handshake has succeeded
 	distrusted atomic.Bool // see DistrustMetadata
+
+	readThrottle readThrottle
 
 	mu         sync.Mutex
 	brokers    map[int32]string        // node ID to address, from the latest metadata
@@ -79,10 +81,7 @@ func (c *Client) IsCurrent(conn *Conn) bool {
 // Preconnect opens the control connection to a broker before a request needs it. It returns the errors of
 // [Client.Connect].
 func (c *Client) Preconnect(ctx context.Context, node int32) error {
-	addr, err := c.address(node)
-	if err == nil {
-		_, err = c.connTo(ctx, node, addr)
-	}
+	_, err := c.connToNode(ctx, node)
 	return err
 }
 
@@ -221,6 +220,15 @@ func (c *Client) handshake(ctx context.Context, conn *Conn, secret string) error
 	return nil
 }
 
+// connToNode returns the control connection to a broker of the latest metadata, dialing it if necessary.
+func (c *Client) connToNode(ctx context.Context, node int32) (*Conn, error) {
+	addr, err := c.address(node)
+	if err != nil {
+		return nil, err
+	}
+	return c.connTo(ctx, node, addr)
+}
+
 // connTo returns the control connection to addr, dialing it if necessary.
 func (c *Client) connTo(ctx context.Context, node int32, addr string) (*Conn, error) {
 	s, err := c.controlConn(addr)
@@ -247,11 +255,7 @@ func (c *Client) controlConn(addr string) (*controlConn, error) {
 // request sends req to one broker over its control connection, and returns the response.
 func request[R kmsg.Response](ctx context.Context, c *Client, node int32, req kmsg.Request) (R, error) {
 	var zero R
-	addr, err := c.address(node)
-	if err != nil {
-		return zero, err
-	}
-	conn, err := c.connTo(ctx, node, addr)
+	conn, err := c.connToNode(ctx, node)
 	if err != nil {
 		return zero, err
 	}

@@ -26,7 +26,7 @@ const (
 	MaxFetchResponseBytes = 16 << 20
 
 	// MaxThrottle caps the throttle time that a broker can impose. Kafka computes quotas over a window of
-	// seconds, so a longer time is an error and must not be allowed to stall the uplink.
+	// seconds, so waiting longer gains nothing and must not be allowed to stall the uplink.
 	MaxThrottle = 30 * time.Second
 )
 

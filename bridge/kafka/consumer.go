@@ -3,6 +3,7 @@ package kafka
 import (
 	"context"
 	"net"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl"
@@ -20,11 +21,17 @@ func (c *Client) NewConsumer(options ...kgo.Opt) (*kgo.Client, error) {
 		}
 		return c.startTLS(ctx, nc, address)
 	}
-	all := []kgo.Opt{kgo.SeedBrokers(c.cfg.Brokers...), kgo.ClientID(c.cfg.ClientID), kgo.Dialer(dial), kgo.DisableClientMetrics()}
+	all := []kgo.Opt{kgo.SeedBrokers(c.cfg.Brokers...), kgo.ClientID(c.cfg.ClientID), kgo.Dialer(dial), kgo.DisableClientMetrics(),
+		kgo.WithHooks(&c.readThrottle)}
 	if c.cfg.SASL != nil {
 		all = append(all, kgo.SASL(consumerSASL{c.cfg.SASL}))
 	}
 	return kgo.NewClient(append(all, options...)...)
+}
+
+// OnBrokerThrottle implements kgo.HookBrokerThrottle.
+func (t *readThrottle) OnBrokerThrottle(_ kgo.BrokerMetadata, throttle time.Duration, _ bool) {
+	t.extend(throttle)
 }
 
 // consumerSASL implements sasl.Mechanism.

@@ -28,8 +28,9 @@
 // memory for them (see [Route] and scanner), and closes the connection if a request is malformed. A byte limit
 // would not be enough, because decoding can expand a request 80-fold. A new request type needs an entry in layout.go.
 //
-// Nothing in this package retries. Calls take a context and return promptly once it is canceled. The only
-// work that can outlive a call is dialing a control connection.
+// No failed request is retried. Only a Fetch is repeated, if the broker withholds its records; see [Client.Fetch].
+// A response that lacks a requested topic or partition yields an error, never an empty result. Calls take a context
+// and return promptly once it is canceled. The only work that can outlive a call is dialing a connection.
 //
 // # Request errors
 //

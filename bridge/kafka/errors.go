@@ -30,6 +30,10 @@ var (
 	// ErrProtocol means that the other side sent a malformed or unexpected message.
 	ErrProtocol = errors.New("protocol error")
 
+	// ErrThrottled means that the broker has withheld the response to a Fetch because of the client's quota. It says
+	// nothing about the records.
+	ErrThrottled = errors.New("Kafka throttles reading: raise this client's quota, consumer_byte_rate or request_percentage, with kafka-configs.sh") //nolint:staticcheck // a proper noun
+
 	// ErrNoBroker means that none of the known addresses responded.
 	ErrNoBroker = errors.New("no broker can be reached")
 	// ErrUnknownBroker means that the latest metadata has no broker with the given node ID.

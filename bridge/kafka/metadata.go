@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
@@ -49,7 +50,8 @@ type TopicPartition struct {
 // broker addresses from it. It does not create missing topics.
 //
 // It returns [ErrNoBroker] if no broker responds, and [ErrProtocol] if the metadata is invalid or exceeds
-// [MaxBrokers] or [MaxPartitions]. Per-topic errors are reported in Topic.Err.
+// [MaxBrokers] or [MaxPartitions]. Per-topic errors are reported in Topic.Err. Each named topic has either that or
+// at least one partition.
 func (c *Client) Metadata(ctx context.Context, topics ...string) (*Cluster, error) {
 	return c.metadata(ctx, topics, false)
 }
@@ -68,6 +70,15 @@ func (c *Client) metadata(ctx context.Context, topics []string, autoCreate bool)
 	cluster, err := readMetadata(resp)
 	if err != nil {
 		return nil, err
+	}
+	for _, name := range topics {
+		switch topic, listed := cluster.Topics[name]; {
+		case !listed:
+			cluster.Topics[name] = Topic{Name: name, Err: fmt.Errorf("%w: the response to Metadata lacks topic %q", ErrProtocol, name)}
+		case topic.Err == nil && len(topic.Partitions) == 0:
+			topic.Err = fmt.Errorf("topic %q has no partitions yet: %w", name, kerr.LeaderNotAvailable)
+			cluster.Topics[name] = topic
+		}
 	}
 	c.setBrokers(cluster)
 	return cluster, nil

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -75,97 +74,4 @@ func (c *Client) listOffset(ctx context.Context, leader int32, topic string, par
 		}
 	}
 	return 0, missingPartitionError("ListOffsets", topic, partition)
-}
-
-// FetchResult holds the batches fetched from one partition.
-type FetchResult struct {
-	Batches       []byte // the last one may be incomplete
-	HighWatermark int64
-
-	// Only Poll sets these.
-	Partition int32
-	Aborted   []kmsg.FetchResponseTopicPartitionAbortedTransaction // transactions in Batches that readers must skip
-}
-
-// Fetch returns up to maxBytes of batches, from offset to the high watermark. The first batch is returned
-// whole even if it is larger. Fetch does not wait for new records.
-//
-// Besides the usual request errors (see the package documentation), it returns [kerr.OffsetOutOfRange] if
-// offset is not in the log.
-func (c *Client) Fetch(ctx context.Context, leader int32, topic string, partition int32, offset int64, maxBytes int32) (FetchResult, error) {
-	req := kmsg.NewPtrFetchRequest()
-	req.MaxWaitMillis = 0
-	req.MinBytes = 0
-	req.MaxBytes = min(maxBytes, MaxFetchBytes)
-	req.SessionEpoch = -1 // no fetch session
-	p := kmsg.NewFetchRequestTopicPartition()
-	p.Partition = partition
-	p.FetchOffset = offset
-	p.PartitionMaxBytes = req.MaxBytes
-	req.Topics = []kmsg.FetchRequestTopic{{Topic: topic, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
-	resp, err := request[*kmsg.FetchResponse](ctx, c, leader, req)
-	if err != nil {
-		return FetchResult{}, fmt.Errorf("fetching %s/%d from offset %d: %w", topic, partition, offset, err)
-	}
-	if err := codeError(resp.ErrorCode, "fetching %s/%d", topic, partition); err != nil {
-		return FetchResult{}, err
-	}
-	for _, t := range resp.Topics {
-		for _, p := range t.Partitions {
-			if t.Topic != topic || p.Partition != partition {
-				continue
-			}
-			if err := codeError(p.ErrorCode, "fetching %s/%d from offset %d", topic, partition, offset); err != nil {
-				return FetchResult{}, err
-			}
-			return FetchResult{Batches: p.RecordBatches, HighWatermark: p.HighWatermark}, nil
-		}
-	}
-	return FetchResult{}, missingPartitionError("Fetch", topic, partition)
-}
-
-// readCommitted is the isolation level at which a Fetch stops before the first open transaction.
-const readCommitted = 1
-
-// Poll fetches batches from several partitions of a topic, starting at the given offsets. Unlike
-// [Client.Fetch], it stops before any open transaction, and HighWatermark in the results is the last stable
-// offset. If no batches are available, the broker holds the request for up to wait, which also delays other
-// requests on the connection.
-//
-// It returns the errors of [Conn.Do], or a [*kerr.Error] such as [kerr.OffsetOutOfRange] if any partition
-// fails.
-func (c *Conn) Poll(ctx context.Context, topic string, offsets map[int32]int64, wait time.Duration, maxBytes int32) ([]FetchResult, error) {
-	req := kmsg.NewPtrFetchRequest()
-	req.MaxWaitMillis = int32(wait.Milliseconds())
-	req.MinBytes = 1
-	req.MaxBytes = min(maxBytes, MaxFetchBytes)
-	req.SessionEpoch = -1
-	req.IsolationLevel = readCommitted
-	t := kmsg.FetchRequestTopic{Topic: topic}
-	for partition, offset := range offsets { // random map order keeps a busy partition from starving the others
-		p := kmsg.NewFetchRequestTopicPartition()
-		p.Partition = partition
-		p.FetchOffset = offset
-		p.PartitionMaxBytes = req.MaxBytes
-		t.Partitions = append(t.Partitions, p)
-	}
-	req.Topics = []kmsg.FetchRequestTopic{t}
-	resp, err := do[*kmsg.FetchResponse](ctx, c, req)
-	if err != nil {
-		return nil, fmt.Errorf("fetching %s: %w", topic, err)
-	}
-	var all []FetchResult
-	for _, t := range resp.Topics {
-		for _, p := range t.Partitions {
-			offset, asked := offsets[p.Partition]
-			if !asked {
-				continue
-			}
-			if err := codeError(p.ErrorCode, "fetching %s/%d from offset %d", topic, p.Partition, offset); err != nil {
-				return nil, err
-			}
-			all = append(all, FetchResult{Batches: p.RecordBatches, HighWatermark: p.LastStableOffset, Partition: p.Partition, Aborted: p.AbortedTransactions})
-		}
-	}
-	return all, codeError(resp.ErrorCode, "fetching %s", topic)
 }

@@ -97,11 +97,7 @@ func (c *Conn) produce(ctx context.Context, batches []Batch, o SendOptions, done
 // connection, so the batch does not queue behind large ones. The result's Err is one of the usual request
 // errors (see the package documentation).
 func (c *Client) Produce(ctx context.Context, leader int32, b Batch) ProduceResult {
-	addr, err := c.address(leader)
-	if err != nil {
-		return ProduceResult{Err: err}
-	}
-	conn, err := c.connTo(ctx, leader, addr)
+	conn, err := c.connToNode(ctx, leader)
 	if err != nil {
 		return ProduceResult{Err: err}
 	}

@@ -26,6 +26,9 @@ type Uplink struct {
 	// Bottleneck is a human-readable sentence that says what limits throughput and how to raise it. It is
 	// empty unless the sink itself knows the limit.
 	Bottleneck string `json:"bottleneck,omitempty"`
+	// ReadQuota is a human-readable sentence that names the quotas to raise while Kafka throttles the gateway's reads,
+	// which delays commands and the drain's lookups. It is empty otherwise.
+	ReadQuota string `json:"read_quota,omitempty"`
 	// Resent counts the records that were resent even though an MQTT broker may already have had them.
 	// Reordered counts those that the broker accepted ahead of an earlier record on the same topic. Both
 	// count from when the sink started.

@@ -4348,6 +4348,9 @@ components:
           allOf:
             - $ref: '#/components/schemas/status.Pacing'
           description: null if records are sent as fast as possible
+        read_quota:
+          description: '`read_quota` is a human-readable sentence that names the quotas to raise while Kafka throttles the gateway''s reads, which delays commands and the drain''s lookups. It is empty otherwise.'
+          type: string
         records_drained:
           format: int64
           type: integer

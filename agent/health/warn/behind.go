@@ -56,7 +56,7 @@ func bottleneck(b *status.BacklogGrowth, u *status.Uplink) string {
 	case b.Preparing:
 		return fmt.Sprintf("The limit is the gateway's CPU or disk: reading and compressing takes %.0f %% of the time.", 100*b.Preparing)
 	}
-	cause := cmp.Or(u.Bottleneck, b.Failure, "the drain keeps looking up its position")
+	cause := cmp.Or(u.Bottleneck, b.Failure, u.ReadQuota, "the drain keeps looking up its position")
 	return fmt.Sprintf("Retries take %.0f %% of the time: %s.", 100*b.Retrying, cause)
 }
 

@@ -52,6 +52,7 @@ func (c *check) checkUplink() {
 	hasOnlyBridges := len(c.Bridges) > 0 && !slices.ContainsFunc(c.Streams, func(s api.Stream) bool { return !s.SiteOnly })
 	c.when(u.State == status.UplinkNone && !siteHasUplink && !hasOnlyBridges, api.NoUplinkConfigured, "")
 	c.when(u.Drops != "", api.UpstreamAdvice, "The broker may drop records that it has acknowledged: %s. Check its ACL, and give subscribers persistent sessions.", u.Drops)
+	c.when(u.ReadQuota != "", api.UpstreamAdvice, "%s.", u.ReadQuota)
 	c.when(u.TooOld != "", api.UpstreamAdvice, "Upgrade to Kafka 2.8 or later if you can, because %s.", u.TooOld)
 	c.when(len(u.Fallbacks) > 0, api.UpstreamAdvice, "It lacks features, as is usual with hosted services. `cistern drain --node %s` explains the fallbacks: %s.", c.Gateway.Name, u.FallbackNames())
 	c.when(len(u.Created) > 0, api.UpstreamAdvice, "The gateway has created topics with unlimited retention: %s. Set retention.bytes before the brokers' disks fill up.", human.Names(u.Created))

@@ -8,7 +8,8 @@
 // Reading starts after the last command that the site has stored. On every connection, the source first
 // rereads that command and compares its checksum. If the command differs or is missing, the upstream was
 // restored from a backup or the topic was recreated. The source then scans the partition from the start and
-// resumes at the first record that the site does not know (see finder).
+// resumes at the first record that the site does not know (see finder). If a quota withholds the command, the
+// site's consumer group can vouch for it. Otherwise reading fails until the quota allows it.
 //
 // # Proving that a command is new
 //

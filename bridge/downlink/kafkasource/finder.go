@@ -15,8 +15,9 @@ import (
 // finder determines the offset at which the site resumes reading a partition.
 type finder struct {
 	*session
-	conn              *kafka.Conn
+	poller            *kafka.Poller
 	leader, partition int32
+	confirmed         downlink.Origin // the site's last command, once it is known to be at its offset
 }
 
 // find returns the offset to resume at and the end offset of the partition. If reading does not resume right
@@ -48,11 +49,36 @@ func (f *finder) findLast(ctx context.Context, start, end int64, last downlink.O
 	case last.Next == start && (start > 0 || last.Sum == 0): // retention has deleted the last command
 		return nil
 	case last.Next <= end:
-		if same, err := f.hasRecord(ctx, last.Next, last.Sum); same || err != nil {
+		same, err := f.hasRecord(ctx, last.Next, last.Sum)
+		if errors.Is(err, kafka.ErrThrottled) && f.isCommitted(ctx, last) { // its batch may never fit in the quota
+			same, err = true, nil
+		}
+		if err != nil {
 			return err
+		}
+		if same {
+			f.confirmed = last
+			return nil
 		}
 	}
 	return f.findUnknown(ctx, start, end, last)
+}
+
+// isCommitted reports whether the site's group is known to have the position at. Recreating the topic deletes the
+// group's offset, and restoring the cluster takes it back to an earlier command.
+func (f *finder) isCommitted(ctx context.Context, at downlink.Origin) bool {
+	found, _, err := f.groupOffset(ctx)
+	return err == nil && found.Offset == at.Next && parseMetadata(found.Metadata).sum == at.Sum
+}
+
+// groupOffset returns what the site's group has committed for the partition.
+func (f *finder) groupOffset(ctx context.Context) (found kafka.GroupOffset, lacksCoordinator bool, err error) {
+	node, err := f.coordinator(ctx, coordinatorTimeout)
+	if err != nil {
+		return found, errors.Is(err, kerr.CoordinatorNotAvailable) && ctx.Err() == nil, err
+	}
+	found, err = f.Client.Committed(ctx, node, f.Group, f.Topic, f.partition)
+	return found, false, err
 }
 
 // findFirst sets the position for a site that has never read the partition or has lost all of its disks.
@@ -121,12 +147,7 @@ func (f *finder) compareWithGroup(ctx context.Context, start, end int64) error {
 // committed returns the committed offset of the site's consumer group, or -1 if there is none that is valid
 // for this partition. missing is true if the group is usable but has no offset at all.
 func (f *finder) committed(ctx context.Context, start, end int64) (offset int64, missing bool, err error) {
-	node, err := f.coordinator(ctx, coordinatorTimeout)
-	lacksCoordinator := errors.Is(err, kerr.CoordinatorNotAvailable) && ctx.Err() == nil
-	found := kafka.GroupOffset{Offset: -1}
-	if err == nil {
-		found, err = f.Client.Committed(ctx, node, f.Group, f.Topic, f.partition)
-	}
+	found, lacksCoordinator, err := f.groupOffset(ctx)
 	switch {
 	case errors.Is(err, kerr.GroupIDNotFound), err == nil && found.Offset < 0:
 		return -1, true, nil
@@ -154,7 +175,7 @@ func isUnsupported(err error) bool {
 // hasRecord reports whether the record just before offset next has the checksum sum. A sum of 0 always
 // matches.
 func (f *finder) hasRecord(ctx context.Context, next int64, sum uint64) (same bool, err error) {
-	if sum == 0 {
+	if sum == 0 || (next == f.confirmed.Next && sum == f.confirmed.Sum) {
 		return true, nil
 	}
 	err = f.each(ctx, next-1, next, 1, func(c *downlink.Command, _ bool) bool {
@@ -206,17 +227,20 @@ func (f *finder) findUnknown(ctx context.Context, start, end int64, last downlin
 // each calls visit for each record in the offset range [from, to) until visit returns false. It stops early
 // at an open transaction.
 func (f *finder) each(ctx context.Context, from, to int64, maxBytes int32, visit func(c *downlink.Command, isCommand bool) bool) error {
-	for before := int64(-1); before < from && from < to; {
-		before = from
-		fetched, err := f.conn.Poll(ctx, f.Topic, map[int32]int64{f.partition: from}, 0, maxBytes)
-		if err != nil || len(fetched) == 0 {
+	for from < to {
+		fetched, err := f.poller.Poll(ctx, f.Topic, map[int32]int64{f.partition: from}, 0, maxBytes)
+		if err != nil || from >= fetched[0].HighWatermark {
 			return err
 		}
+		before := from
 		for c, isCommand := range records(&fetched[0], from) {
 			if !visit(c, isCommand) {
 				return nil
 			}
 			from = c.Origin.Next
+		}
+		if from == before {
+			return f.noBatchError(f.partition, from)
 		}
 	}
 	return nil

@@ -103,18 +103,18 @@ func (s *session) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	conns, positions := map[int32]*kafka.Conn{}, map[int32]map[int32]*position{} // by leader
+	pollers, positions := map[int32]*kafka.Poller{}, map[int32]map[int32]*position{} // by leader
 	for i, p := range topic.Partitions {
-		if conns[p.Leader] == nil {
-			conn, err := s.Client.Connect(ctx, p.Leader)
-			if err != nil {
+		if pollers[p.Leader] == nil {
+			poller := s.Client.NewPoller(p.Leader)
+			defer poller.Close()
+			if _, err := poller.Connect(ctx); err != nil {
 				return err
 			}
-			defer conn.Close()
-			conns[p.Leader] = conn
+			pollers[p.Leader] = poller
 			positions[p.Leader] = map[int32]*position{}
 		}
-		f := finder{session: s, conn: conns[p.Leader], leader: p.Leader, partition: int32(i)}
+		f := finder{session: s, poller: pollers[p.Leader], leader: p.Leader, partition: int32(i)}
 		at := &position{endAt: time.Now()}
 		if at.next, at.end, err = f.find(ctx); err != nil {
 			return err
@@ -128,10 +128,18 @@ func (s *session) run(ctx context.Context) error {
 		s.stored[p], _ = s.in.Last(p)
 	}
 	s.commitAll(ctx)
+	for leader, poller := range pollers { // a session that can't read its backlog must not look like a recovery
+		if !hasBacklog(positions[leader]) {
+			continue
+		}
+		if _, err := s.pollOnce(ctx, poller, positions[leader], 0); err != nil {
+			return err
+		}
+	}
 	s.in.Connected()
 	polls, ctx := errgroup.WithContext(ctx)
-	for leader, conn := range conns {
-		polls.Go(func() error { return s.poll(ctx, conn, positions[leader]) })
+	for leader, poller := range pollers {
+		polls.Go(func() error { return s.poll(ctx, poller, positions[leader]) })
 	}
 	polls.Go(func() error { return s.watchTopic(ctx, topic) })
 	polls.Go(func() error { return s.retryCommits(ctx) })
@@ -186,34 +194,49 @@ type position struct {
 	endAt time.Time
 }
 
+func hasBacklog(positions map[int32]*position) bool {
+	for _, at := range positions {
+		if at.next < at.end {
+			return true
+		}
+	}
+	return false
+}
+
 // poll reads the partitions of one leader.
-func (s *session) poll(ctx context.Context, conn *kafka.Conn, positions map[int32]*position) error {
+func (s *session) poll(ctx context.Context, poller *kafka.Poller, positions map[int32]*position) error {
 	for {
-		offsets := map[int32]int64{}
-		for partition, at := range positions {
-			offsets[partition] = at.next
-		}
 		start := time.Now()
-		fetched, err := conn.Poll(ctx, s.Topic, offsets, s.Wait, pollBytes)
-		if err != nil {
-			return err
-		}
-		for _, at := range positions {
-			if at.next == at.end { // the broker would have responded as soon as a record arrived
-				at.endAt = at.endAt.Add(time.Since(start))
-			}
-		}
-		if slices.ContainsFunc(fetched, func(f kafka.FetchResult) bool { return len(f.Batches) > 0 }) {
-			err = s.store(ctx, fetched, positions)
-		} else {
-			updateEnds(fetched, positions, time.Now())
-			// Some services respond immediately or limit the wait to a fraction of a second.
+		hasRead, err := s.pollOnce(ctx, poller, positions, s.Wait)
+		if err == nil && !hasRead { // some services respond immediately or limit the wait to a fraction of a second
 			err = retry.Sleep(ctx, time.Second-time.Since(start))
 		}
 		if err != nil {
 			return err
 		}
 	}
+}
+
+// pollOnce waits up to wait for records in the partitions of one leader, and stores them.
+func (s *session) pollOnce(ctx context.Context, poller *kafka.Poller, positions map[int32]*position, wait time.Duration) (hasRead bool, err error) {
+	offsets := map[int32]int64{}
+	for partition, at := range positions {
+		offsets[partition] = at.next
+	}
+	fetched, err := poller.Poll(ctx, s.Topic, offsets, wait, pollBytes)
+	if err != nil {
+		return false, err
+	}
+	for _, f := range fetched {
+		if at := positions[f.Partition]; at.next == at.end { // the broker would have responded as soon as a record arrived
+			at.endAt = at.endAt.Add(f.Took)
+		}
+	}
+	if slices.ContainsFunc(fetched, func(f kafka.FetchResult) bool { return len(f.Batches) > 0 }) {
+		return true, s.store(ctx, fetched, positions)
+	}
+	updateEnds(fetched, positions, time.Now())
+	return false, nil
 }
 
 // updateEnds records which partitions were read to their end by a response that arrived at time t.
@@ -248,7 +271,7 @@ func (s *session) store(ctx context.Context, fetched []kafka.FetchResult, positi
 			}
 		}
 		if at.next == before && len(f.Batches) > 0 {
-			return fmt.Errorf("%w: %s/%d has no readable batch at offset %d", kafka.ErrProtocol, s.Topic, f.Partition, before)
+			return s.noBatchError(f.Partition, before)
 		}
 	}
 	if err := s.in.Commit(ctx); err != nil {
@@ -258,6 +281,11 @@ func (s *session) store(ctx context.Context, fetched []kafka.FetchResult, positi
 	maps.Copy(s.uncommitted, moved)
 	s.commitGroup(ctx)
 	return nil
+}
+
+// noBatchError returns the error for a response that does not get past an offset below the partition's end.
+func (s *Source) noBatchError(partition int32, offset int64) error {
+	return fmt.Errorf("%w: %s/%d has no readable batch at offset %d", kafka.ErrProtocol, s.Topic, partition, offset)
 }
 
 // commitAll commits the positions in all partitions to the group.

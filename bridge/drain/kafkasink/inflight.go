@@ -4,13 +4,10 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/kafka"
 	"cistern/bridge/status"
 	"cistern/gossip/base/chans"
 )
-
-// throttleShownFor is how long the status keeps reporting the quota after a broker's throttle time has
-// expired.
-const throttleShownFor = 10 * time.Second
 
 const quotaBottleneck = "Kafka throttles this gateway: raise its quota, producer_byte_rate or request_percentage, with kafka-configs.sh"
 
@@ -23,7 +20,7 @@ func (s *Sink) describeInFlight(u *status.Uplink) {
 			continue
 		}
 		throttledUntil := d.broker.conn.ThrottledUntil()
-		if time.Since(throttledUntil) < throttleShownFor {
+		if time.Since(throttledUntil) < kafka.ThrottleShownFor {
 			u.Bottleneck = quotaBottleneck
 		}
 		since, bytes, ok := d.broker.conn.Oldest()

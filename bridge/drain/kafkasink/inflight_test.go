@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/kafka"
 	"cistern/bridge/status"
 )
 
@@ -24,7 +25,7 @@ func TestQuotaIsTheBottleneck(t *testing.T) {
 		if got := g.sink.Uplink().Bottleneck; got != quotaBottleneck {
 			t.Errorf("while throttled: got %q, want %q", got, quotaBottleneck)
 		}
-		time.Sleep(2*time.Second + throttleShownFor)
+		time.Sleep(2*time.Second + kafka.ThrottleShownFor)
 		if got := g.sink.Uplink().Bottleneck; got != "" {
 			t.Errorf("afterwards: got %q, want none", got)
 		}

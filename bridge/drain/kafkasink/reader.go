@@ -79,6 +79,11 @@ func (p upstreamPartition) OffsetForTime(ctx context.Context, timestamp int64) (
 
 func (p upstreamPartition) Headers(ctx context.Context, offset int64, maxBytes int) (headers []batch.Header, bytes int, err error) {
 	batches, err := p.fetch(ctx, offset, maxBytes)
+	if errors.Is(err, kafka.ErrThrottled) { // the batch may be too large for the quota ever to allow it
+		p.setNoLookups(fmt.Sprintf("the gateway has given up looking for its records in topic %q, so the last ones may arrive twice, and a restore may go unnoticed: %s",
+			p.to.Topic, kafka.ErrThrottled))
+		return nil, 0, fmt.Errorf("%w: %w", drain.ErrUnavailable, err)
+	}
 	for rest := batches; len(rest) > 0; {
 		h, _, tail, err := batch.Cut(rest)
 		if errors.Is(err, batch.ErrTruncated) {
@@ -114,6 +119,9 @@ func (p upstreamPartition) Record(ctx context.Context, offset int64) (batch.Reco
 func (p upstreamPartition) fetch(ctx context.Context, offset int64, maxBytes int) ([]byte, error) {
 	f, err := p.sink.client.Fetch(ctx, p.leader, p.to.Topic, p.to.Partition, offset, int32(maxBytes))
 	p.recordReadAccess(err)
+	if err == nil && f.HighWatermark <= offset { // the lookup has seen a higher one, so the log or its leader has changed
+		return nil, fmt.Errorf("reading %s at offset %d: %w", p.to, offset, kerr.OffsetNotAvailable)
+	}
 	return f.Batches, optional(err)
 }
 
@@ -145,11 +153,15 @@ func (p upstreamPartition) recordReadAccess(err error) {
 	case err == nil:
 		p.sink.fallbacks.Clear(drain.NoLookups, p.to.Topic)
 	case errors.Is(err, kerr.TopicAuthorizationFailed):
-		detail := p.sink.expandHint(`without READ on topic "{topic}", the last records before a crash may arrive twice, and a restore may go unnoticed: `+
-			allowCmd+"--operation Read --topic {topic}`", requestInfo{topic: p.to.Topic})
-		if p.sink.fallbacks.Set(drain.NoLookups, p.to.Topic, detail) {
-			p.sink.cfg.Logger.Warn("can't look up which records Kafka has", "reason", detail)
-		}
+		p.setNoLookups(p.sink.expandHint(`without READ on topic "{topic}", the last records before a crash may arrive twice, and a restore may go unnoticed: `+
+			allowCmd+"--operation Read --topic {topic}`", requestInfo{topic: p.to.Topic}))
+	}
+}
+
+// setNoLookups reports that the topic can't be read, until a later lookup can.
+func (p upstreamPartition) setNoLookups(detail string) {
+	if p.sink.fallbacks.Set(drain.NoLookups, p.to.Topic, detail) {
+		p.sink.cfg.Logger.Warn("can't look up which records Kafka has", "reason", detail)
 	}
 }
 

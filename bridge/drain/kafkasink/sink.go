@@ -184,6 +184,9 @@ func (s *Sink) Uplink() status.Uplink {
 	u := s.uplink.Status()
 	u.Created = s.topics.created()
 	s.describeInFlight(&u)
+	if s.client.ReadsThrottled() {
+		u.ReadQuota = kafka.ErrThrottled.Error()
+	}
 	if by, verified := s.clock.ahead(); verified {
 		u.ClockAheadSeconds = int64(by.Round(time.Second) / time.Second)
 	}

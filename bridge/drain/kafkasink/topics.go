@@ -133,9 +133,6 @@ func (s *Sink) topic(ctx context.Context, name, stream string, opening drain.Ope
 	if topic.Err != nil {
 		return nil, topic, classify(s.withHint(topic.Err, requestInfo{topic: name}))
 	}
-	if len(topic.Partitions) == 0 {
-		return nil, topic, fmt.Errorf("topic %q has no partitions yet", name)
-	}
 	return cluster, topic, nil
 }
 

@@ -119,10 +119,14 @@ func withoutZstd() *kversion.Versions {
 // fakeUpstream returns a single-broker kfake cluster on an in-memory network.
 func fakeUpstream(t testing.TB, opts ...kfake.Opt) *testUpstream {
 	t.Helper()
+	return fakeUpstreamOn(t, new(kfake.VirtualNetwork), opts...)
+}
+
+func fakeUpstreamOn(t testing.TB, network *kfake.VirtualNetwork, opts ...kfake.Opt) *testUpstream {
+	t.Helper()
 	if realUpstream != "" {
 		t.Skip("not applicable to a real broker (UPSTREAM is set)")
 	}
-	var network kfake.VirtualNetwork
 	dial := func(ctx context.Context, protocol, address string) (net.Conn, error) {
 		nc, err := network.DialContext(ctx, protocol, address)
 		if err == nil {
