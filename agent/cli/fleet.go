@@ -23,6 +23,7 @@ import (
 	"cistern/agent/admin/webui"
 	"cistern/agent/api"
 	"cistern/agent/fleet"
+	"cistern/bridge/kafka"
 	"cistern/bridge/netutil/admission"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
@@ -118,9 +119,9 @@ func (f *fleetCommand) run(c *cobra.Command) error {
 	return f.show(c.OutOrStdout(), &v, false)
 }
 
-// canWait reports whether the command can continue despite err by waiting for the first report.
+// canWait reports whether the command can continue despite err by waiting for the first report, or for its quota.
 func (f *fleetCommand) canWait(err error) bool {
-	return (f.watch || f.serve != "") && errors.Is(err, fleet.ErrNoTopic)
+	return (f.watch || f.serve != "") && (errors.Is(err, fleet.ErrNoTopic) || errors.Is(err, kafka.ErrThrottled))
 }
 
 func noSuchSite(name string) error {

@@ -50,6 +50,9 @@ func Explain(c *kafka.Config, topic string, err error) error {
 	case is(kerr.TopicAuthorizationFailed):
 		problem = fmt.Sprintf("no permission to read Kafka topic %q for %s", topic, user)
 		hint = c.PermissionHint(fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation Read --topic %s`", server, principal, topic))
+	case is(kafka.ErrThrottled):
+		return fault.WithHint(fault.Unavailable.Wrap(err),
+			fmt.Sprintf("`kafka-configs.sh --bootstrap-server %s --describe --entity-type clients` lists the quotas, as does --entity-type users; this is client ID %q", server, c.ClientID))
 	case is(kerr.SaslAuthenticationFailed) && c.SASL != nil && c.SASL.Mechanism == kafka.OAuthBearer:
 		problem = "Kafka rejects the token"
 		hint = "renew token_file, or correct scope, audience and extensions in [uplink.kafka.sasl]"

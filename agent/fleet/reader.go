@@ -136,6 +136,9 @@ func (r *Reader) View(_ context.Context, site string) View {
 	now := r.clock.at(read)
 	r.mu.Unlock()
 
+	if err == nil && r.client.ReadsThrottled() {
+		err = kafka.ErrThrottled
+	}
 	var more []Problem
 	if isBehind {
 		more = append(more, behind(r.explain(err)))

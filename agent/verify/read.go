@@ -1,6 +1,7 @@
 package verify
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 
 	"cistern/agent/fleet"
 	"cistern/bridge/kafka"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -24,6 +26,8 @@ const (
 	fetchBytes = 1 << 20
 	// stallTimeout is how long Kafka may return no record although some remain.
 	stallTimeout = 30 * time.Second
+	// quotaPause is longer than the time over which Kafka measures a client's usage.
+	quotaPause = 15 * time.Second
 )
 
 // errEnough ends a response early. The consumer fetches the rest again.
@@ -170,15 +174,11 @@ func (v *verifier) consume(ctx context.Context, t *topic, passes map[int32]*pass
 	}
 	defer consumer.Close()
 	for len(passes) > 0 {
-		poll, cancel := context.WithTimeout(ctx, stallTimeout)
-		fetches := consumer.PollFetches(poll)
-		cancel()
+		fetches := v.poll(ctx, consumer, t)
 		d.bytes.Store(0)
 		switch err := fetches.Err(); {
-		case errors.Is(err, context.DeadlineExceeded) && t.isCompacted:
-			return ctx.Err() // its last offsets have no records
 		case errors.Is(err, context.DeadlineExceeded):
-			return fmt.Errorf("the brokers have sent no records for %s", stallTimeout)
+			return cmp.Or(ctx.Err(), v.checkStall(ctx, t, passes))
 		case err != nil && !errors.Is(err, errEnough):
 			return err
 		case len(v.branches) > maxBranches:
@@ -195,6 +195,61 @@ func (v *verifier) consume(ctx context.Context, t *topic, passes map[int32]*pass
 		}
 	}
 	return nil
+}
+
+// poll returns the consumer's next records, or a context's error.
+func (v *verifier) poll(ctx context.Context, consumer *kgo.Client, t *topic) kgo.Fetches {
+	try := func() kgo.Fetches {
+		ctx, cancel := context.WithTimeout(ctx, stallTimeout)
+		defer cancel()
+		return consumer.PollFetches(ctx)
+	}
+	fetches := try()
+	if !errors.Is(fetches.Err(), context.DeadlineExceeded) || !v.client.ReadsThrottled() {
+		return fetches
+	}
+	// The consumer retries every second, which alone can use up request_percentage.
+	consumer.PauseFetchTopics(t.name)
+	_ = retry.Sleep(ctx, quotaPause) // the next try reports a canceled ctx
+	consumer.ResumeFetchTopics(t.name)
+	return try()
+}
+
+// checkStall returns nil if the consumer has stalled because compaction has left no records for the rest of the passes.
+func (v *verifier) checkStall(ctx context.Context, t *topic, passes map[int32]*pass) error {
+	if v.client.ReadsThrottled() {
+		return kafka.ErrThrottled
+	}
+	errStalled := fmt.Errorf("the brokers have sent no records for %s", stallTimeout)
+	if !t.isCompacted {
+		return errStalled
+	}
+	for i, p := range passes {
+		if remain, err := v.hasRecordsLeft(ctx, i, p); remain || err != nil {
+			return cmp.Or(err, errStalled)
+		}
+	}
+	return nil
+}
+
+// hasRecordsLeft reports whether the unread offsets of a pass may have records. The consumer does not show empty batches.
+func (v *verifier) hasRecordsLeft(ctx context.Context, partition int32, p *pass) (bool, error) {
+	for next, before := p.next, int64(-1); before < next && next < p.end; {
+		before = next
+		f, err := v.client.Fetch(ctx, p.topic.partitions[partition].leader, p.topic.name, partition, next, fetchBytes)
+		if err != nil {
+			return true, err
+		}
+		for h, encoded := range batch.All(f.Batches) {
+			for r, err := range batch.Records(encoded, batch.MaxDecodedBytes) {
+				if err != nil || (p.next <= r.Offset && r.Offset < p.end) {
+					return true, nil
+				}
+			}
+			next = max(next, h.NextOffset())
+		}
+	}
+	return false, nil
 }
 
 // addFetched adds the next records of a pass, and reports whether it is finished.

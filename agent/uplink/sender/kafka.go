@@ -234,6 +234,8 @@ func (s *Sender) Receipt(ctx context.Context) (r downlink.Receipt, err error) {
 		err := s.readReceipts(func(t *receiptTopic) error { return s.poll(ctx, t) })
 		if ctx.Err() == nil {
 			lastErr = err
+		} else if s.client.ReadsThrottled() { // the receipt may be there
+			lastErr = s.explain(kafka.ErrThrottled, "Read", "")
 		}
 	}
 	r = s.found[0]
