@@ -162,3 +162,17 @@ func TestMetadataWithoutPartitions(t *testing.T) {
 		}
 	})
 }
+
+// A large Fetch makes do with what is left of the quota, because other clients may never leave all of it.
+func TestFetchShrinksToQuota(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, cluster := withRecords(t)
+		cluster.Set("test", quotatest.ConsumerByteRate, 2500) // two batches in ten seconds
+		_, err := c.Fetch(t.Context(), 0, "t", 0, 0, 1)
+		await.NoError(t, err)
+		f, err := c.Fetch(t.Context(), 0, "t", 0, 1, MaxFetchBytes)
+		if got := len(f.Batches) / valueBytes; got != 1 || err != nil {
+			t.Errorf("got %d batches, %v; want the one that fits", got, err)
+		}
+	})
+}
