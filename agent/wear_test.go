@@ -212,7 +212,7 @@ func TestNewSubscriberGetsWaitingWill(t *testing.T) {
 	run(t, a)
 	panel := dialMQTT(a.awaitMQTT(t), "", "panel", true)
 	will := &session.Will{Message: packet.Publish{Topic: []byte("door"), Payload: []byte("offline"), Retain: true}}
-	a.servers.MQTT().PublishWill("door", session.Owner{}, will, func(error) {})
+	a.servers.MQTT().PublishWill(t.Context(), "door", session.Owner{}, will, func(error) {})
 	panel.subscribe("door")
 	panel.wantMessage(t, "door=offline retained")
 	await.NoError(t, panel.leave())

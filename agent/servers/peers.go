@@ -51,7 +51,10 @@ func (p *peers) addresses() map[string]string {
 	return all
 }
 
-func (p *peers) WasDisconnected(since time.Time) bool { return p.site.WasDisconnected(since) }
+func (p *peers) WasOutOfTouch(since time.Time) bool {
+	lapse, isRecent := p.site.Replicas.LastLapse()
+	return isRecent && lapse.After(since)
+}
 
 func (p *peers) IsAvailable(id metadata.PartitionID) bool {
 	stream, ok := p.site.Stream(id.Stream)

@@ -2,36 +2,9 @@ package site
 
 import (
 	"slices"
-	"sync"
-	"time"
 
 	"cistern/gossip"
 )
-
-// contact tracks when this gateway was connected to its site.
-type contact struct {
-	mu             sync.Mutex
-	observedAt     time.Time
-	disconnectedAt time.Time // when it was last disconnected
-}
-
-// observe records whether the gateway is connected. It is called every checkInterval, so a longer gap means that
-// the process hung, which counts as being disconnected.
-func (c *contact) observe(now time.Time, connected bool) {
-	disconnected := !connected || c.wasDisconnected(now)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.observedAt = now
-	if disconnected {
-		c.disconnectedAt = now
-	}
-}
-
-func (c *contact) wasDisconnected(since time.Time) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.disconnectedAt.After(since) || time.Since(c.observedAt) > 2*checkInterval
-}
 
 // seesMajority reports whether gossip reaches a majority of the site's voters. Gossip detects a network
 // partition earlier than Raft.
@@ -41,11 +14,6 @@ func (s *ReplicatedSite) seesMajority() bool {
 		return m.State != gossip.Alive || !slices.Contains(voters, m.Name)
 	})
 	return 2*len(alive) > len(voters)
-}
-
-// WasDisconnected implements mqtt.Site.
-func (s *ReplicatedSite) WasDisconnected(since time.Time) bool {
-	return s.contact.wasDisconnected(since)
 }
 
 // anyNeedsSiteConfig reports whether a gateway of the site has a site config or waits for one. It asks

@@ -84,7 +84,7 @@ func (s *ReplicatedSite) run(ctx context.Context) error {
 			}
 		}
 		_ = s.Gossip.UpdateMeta(s.gossipUpdate()) // if it does not fit, the next round tries again
-		s.contact.observe(time.Now(), s.seesMajority())
+		s.Replicas.SetCutOff(!s.seesMajority())
 		select {
 		case <-ctx.Done():
 			return nil

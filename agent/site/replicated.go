@@ -47,7 +47,6 @@ type ReplicatedSite struct {
 	peers   *peer.Peers
 	server  *peer.Server
 	removal *removal
-	contact contact
 
 	choice      *gossip.Choice // how the address was chosen; nil if it is set in the config
 	fingerprint string         // of the site's newest key
@@ -144,7 +143,7 @@ func (s *ReplicatedSite) open() error {
 		CannotLead:    s.cannotLead,
 		ScrubInterval: s.config.Internal.ScrubEvery,
 	})
-	s.Forward = forward.New(forward.Config{Leader: s.Replicas, Image: s.Image, MinInsync: controller.MinInsync, Full: s.isFull, Logger: s.log})
+	s.Forward = forward.New(forward.Config{Leader: s.Replicas, Image: s.Image, MinInsync: controller.MinInsync, Full: s.isFull, FindLatest: s.findLatest, Logger: s.log})
 	s.server = &peer.Server{Service: s.Replicas, Logger: s.log}
 	return nil
 }

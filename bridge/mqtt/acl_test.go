@@ -112,7 +112,7 @@ func TestReservedHeadersNeedPermission(t *testing.T) {
 		will := &session.Will{Message: packet.Publish{Topic: []byte("t")}}
 		forge(&will.Message)
 		done := make(chan error, 1)
-		g.PublishWill(test.client, session.Owner{User: test.user}, will, func(err error) { done <- err })
+		g.PublishWill(t.Context(), test.client, session.Owner{User: test.user}, will, func(err error) { done <- err })
 		await.NoError(t, <-done)
 		var kept []string
 		for _, r := range g.store.records("mqtt") {

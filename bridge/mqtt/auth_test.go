@@ -83,7 +83,7 @@ func TestRevokedPasswordClosesConnection(t *testing.T) {
 				other.ping()
 				g.expectProblem(problem.Problem{Kind: problem.AccessRevoked, User: "eve"})
 				if next.PasswordID == 0 { // a will that has waited out its delay
-					g.PublishWill("away", session.Owner{User: "eve"}, &session.Will{Message: packet.Publish{Topic: []byte("valve/open")}}, func(error) {})
+					g.PublishWill(t.Context(), "away", session.Owner{User: "eve"}, &session.Will{Message: packet.Publish{Topic: []byte("valve/open")}}, func(error) {})
 				}
 				synctest.Wait()
 				if n := len(g.store.records(metadata.DefaultStream)); n > 0 {

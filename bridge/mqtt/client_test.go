@@ -61,7 +61,7 @@ type fakeSite struct {
 	availableAt     time.Time
 }
 
-func (s fakeSite) WasDisconnected(time.Time) bool        { return s.wasDisconnected }
+func (s fakeSite) WasOutOfTouch(time.Time) bool          { return s.wasDisconnected }
 func (s fakeSite) IsAvailable(metadata.PartitionID) bool { return !time.Now().Before(s.availableAt) }
 func (fakeSite) Relay([]record.Unstored)                 {}
 func (fakeSite) TrackVIP(netip.AddrPort, uint16, bool)   {}

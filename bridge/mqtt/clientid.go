@@ -48,6 +48,9 @@ func (c *conn) acquireSession(ctx context.Context, p *packet.Connect) (s *sessio
 	if perr, ok := errors.AsType[*packet.Error](err); ok {
 		return nil, perr
 	}
+	if errors.Is(err, session.ErrUnavailable) { // the client may try another gateway
+		return nil, &packet.Error{Reason: packet.ServerUnavailable, Detail: err.Error()}
+	}
 	return nil, &packet.Error{Reason: packet.ServerBusy, Detail: err.Error()}
 }
 

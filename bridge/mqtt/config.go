@@ -95,8 +95,9 @@ type Disks interface {
 
 // Site connects a server to the other gateways that its clients may use.
 type Site interface {
-	// WasDisconnected reports whether this gateway has been disconnected from them at any point since the given time.
-	WasDisconnected(since time.Time) bool
+	// WasOutOfTouch reports whether this gateway has been frozen or cut off from them since the given time, and so
+	// recently that what clients sent then may still arrive.
+	WasOutOfTouch(since time.Time) bool
 	// IsAvailable reports whether a partition has the leader and replicas that it needs to acknowledge records.
 	IsAvailable(metadata.PartitionID) bool
 	// Relay passes messages that a full disk has rejected to their [Server.DeliverUnstored].

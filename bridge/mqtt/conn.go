@@ -20,6 +20,7 @@ import (
 	"cistern/bridge/netutil/progress"
 	"cistern/bridge/record"
 	"cistern/gossip/base/quota"
+	"cistern/segstore/replica"
 )
 
 // This file holds the state of a connection, and decides how long a read from it may take. serve.go has the loop
@@ -121,7 +122,9 @@ type conn struct {
 	ended          atomic.Bool                  // set with mu held; see end.go
 	closing        atomic.Bool                  // see Server.DisconnectClients
 	usedLocally    atomic.Bool                  // see shouldResend
-	stalled        atomic.Bool                  // see qos2Completion.Withdraws
+	withdrawn      atomic.Bool                  // a message was withdrawn or superseded; see review.go
+	wasServed      atomic.Bool                  // see retainedQoS0Reviewer
+	dropped        atomic.Bool                  // the connection has ended without a DISCONNECT
 	revoked        atomic.Bool                  // its credentials are no longer valid, or it was forgotten; its will is discarded
 	persistent     atomic.Bool                  // expiry was not 0 at the CONNACK
 	listed         atomic.Pointer[roster.Entry] // nil before the CONNACK
@@ -193,7 +196,7 @@ type readClock struct {
 	turnLeft          int32         // bytes of input; see isTurnOver
 	bulk              bool          // the turn is one of Server.bulkTurns
 	reads             uint8         // since the last pause; see busyReads
-	overdue           bool          // see checkNotMoved
+	overdueReads      uint8         // see markIfOverdue
 	wasBehind         bool          // many bytes were in flight to the client when updateProgress last ran
 	fired             bool          // the deadline has passed; reads fail until a new one is set
 }
@@ -206,21 +209,25 @@ const (
 	busyReads = 16
 )
 
-// markIfOverdue marks the connection as overdue if nothing was read for longer than the keep alive, or while
-// this gateway was disconnected from its site. In either case the client may have connected to another
-// gateway.
+// markIfOverdue is called when bytes are read. It marks them as overdue if nothing was read for longer than the keep
+// alive, or while this gateway was out of touch with its site. In either case the client may have connected to another
+// gateway since it sent them. The mark lasts for overdueReads more reads or until a pause, since they come in a burst.
 func (c *conn) markIfOverdue(now time.Time) {
-	gap := now.Sub(c.clock.lastRead)
-	if c.keepAlive > 0 && gap >= c.keepAlive {
-		c.clock.overdue = true
+	clock := &c.clock
+	gap := now.Sub(clock.lastRead)
+	if gap < replica.MaxGap || clock.lastRead.IsZero() {
+		clock.overdueReads -= min(clock.overdueReads, 1)
 		return
 	}
-	// Another gateway waits for settleDelay before it searches the log, so a shorter gap does no harm.
-	longGap := gap >= settleDelay && !c.clock.lastRead.IsZero()
-	if site := c.s.config.Site; longGap && site != nil && site.WasDisconnected(c.clock.lastRead) {
-		c.clock.overdue = true
+	clock.overdueReads = 0
+	site := c.s.config.Site
+	if (c.keepAlive > 0 && gap >= c.keepAlive) || (site != nil && site.WasOutOfTouch(clock.lastRead)) {
+		clock.overdueReads = overdueReads
 	}
 }
+
+// overdueReads is enough to empty a socket's receive buffer.
+const overdueReads = 32
 
 // received records that n bytes were read.
 func (r *readClock) received(now time.Time, n int, crowded bool) {

@@ -116,6 +116,7 @@ func (c *conn) finish(err error) {
 	c.leaveRecords()
 	c.awaitLastAcks(err)
 	err = c.findDisconnect(err)
+	c.dropped.Store(!errors.Is(err, errDisconnect))
 	c.setEndReason(err)
 	unsettled := c.registerUnsettled()
 	c.closeSession(err)
@@ -305,7 +306,11 @@ func (c *conn) settleUnsettled(u *unsettledConn) {
 // connection ended.
 func (c *conn) closeSession(err error) {
 	stopped := errors.Is(err, errStopping) || c.reason == packet.ServerShuttingDown // Server.endAll may precede c's turn
-	end := session.End{Expiry: c.expiry, Will: !errors.Is(err, errDisconnect) && !c.revoked.Load(), Stopped: stopped, TakenOver: c.successor.Load() != nil}
+	isToldToResend := c.withdrawn.Load() && c.reason == packet.ServerBusy
+	end := session.End{Expiry: c.expiry, Will: !errors.Is(err, errDisconnect) && !c.revoked.Load(), Stopped: stopped || isToldToResend, TakenOver: c.successor.Load() != nil}
+	if c.clock.overdueReads == 0 {
+		end.HeardAt = c.s.startTime.Add(time.Duration(c.activity.seen.Load()))
+	}
 	if c.expiry != 0 {
 		end.State = cmp.Or(c.state(), c.restoring, &session.State{})
 	}

@@ -24,22 +24,10 @@ import (
 // session has therefore not been released, and its packet ID can be recovered by searching the log.
 //
 // No record may reach the log after that search. To ensure this, the first gateway withdraws the records that
-// it could not send in time (see qos2Completion), and verifies that it still owns the client before it
+// it could not send in time (see qos2Reviewer), and verifies that it still owns the client before it
 // accepts late messages (see checkNotMoved).
 //
 // The exchanges type holds the packet IDs and numbers of one client, and recovery does the search.
-
-// qos2Completion is the Completion for the QoS 2 messages of a client with a session.
-type qos2Completion struct{ *conn }
-
-// Withdraws implements ingest.Withdrawer. Withdrawing a message closes the connection, and the client resends
-// it.
-func (c qos2Completion) Withdraws(stalled bool) bool {
-	if stalled {
-		c.stalled.Store(true)
-	}
-	return c.stalled.Load() || c.ended.Load()
-}
 
 const (
 	saveTimeout    = 2 * time.Second  // for saving the session; when it expires, PUBCOMP is sent anyway
@@ -111,13 +99,13 @@ func (c *conn) saveSession() {
 // unplugged, a gateway may read messages that the client has already resent to another gateway, and they
 // would be stored twice.
 func (c *conn) checkNotMoved() error {
-	if !c.clock.overdue || c.expiry == 0 {
+	if c.clock.overdueReads == 0 || c.expiry == 0 {
 		return nil
 	}
 	if err := c.saveWithin(saveTimeout); err != nil {
 		return &packet.Error{Reason: packet.ServerBusy, Detail: "its QoS 2 messages were read late, and it may have sent them to another gateway: " + err.Error()}
 	}
-	c.clock.overdue = false
+	c.clock.overdueReads = 0
 	return nil
 }
 

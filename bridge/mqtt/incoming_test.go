@@ -312,34 +312,6 @@ func TestStopWithUnackedRecords(t *testing.T) {
 	})
 }
 
-// A client's QoS 2 records are withdrawn when one of them stalls, or when the connection has ended.
-func TestQoS2RecordsAreWithdrawn(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		g := start(t, inMemory)
-		defer g.store.commit(-1)
-		publish := func(c *client, qos byte) (w ingest.Withdrawer) {
-			c.publish("a", qos, uint16(qos))
-			g.store.await(1)
-			w, _ = g.store.pending[len(g.store.pending)-1].done.(ingest.Withdrawer)
-			return w
-		}
-		stalled, _ := g.resume(packet.V311, "stalled")
-		if publish(stalled, 1) != nil || publish(g.connect(packet.V311, "clean"), 2) != nil {
-			t.Error("a message at QoS 1 or without a session can be withdrawn")
-		}
-		if w := publish(stalled, 2); w.Withdraws(false) || !w.Withdraws(true) || !w.Withdraws(false) {
-			t.Error("want records to be withdrawn starting with the first stalled one")
-		}
-		gone, _ := g.resume(packet.V311, "gone")
-		w := publish(gone, 2)
-		gone.nc.Close()
-		time.Sleep(2 * commitWait)
-		if !w.Withdraws(false) {
-			t.Error("the record of a closed connection was not withdrawn")
-		}
-	})
-}
-
 // A gateway does not accept resent QoS 2 messages while its search could miss their records, that is, while
 // it cannot reach its site or their partition has no leader.
 func TestSearchWaitsForSite(t *testing.T) {

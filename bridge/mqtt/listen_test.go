@@ -109,7 +109,7 @@ func TestListenerACL(t *testing.T) {
 		owner := g.connectedClients()[0].owner()
 		for _, topic := range topics {
 			done := make(chan error, 1)
-			g.PublishWill("c", owner, &session.Will{Message: packet.Publish{Topic: []byte(topic)}}, func(err error) { done <- err })
+			g.PublishWill(t.Context(), "c", owner, &session.Will{Message: packet.Publish{Topic: []byte(topic)}}, func(err error) { done <- err })
 			await.NoError(t, await.Value(t, done, "the will's result"))
 		}
 		var wills []string

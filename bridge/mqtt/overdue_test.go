@@ -67,7 +67,7 @@ func TestOverduePing(t *testing.T) {
 	whileIdle(func() { c.clock.lastRead = time.Now().Add(-c.keepAlive) })
 	client.ping()
 	whileIdle(func() {
-		if !c.clock.overdue {
+		if c.clock.overdueReads == 0 {
 			t.Error("the connection is not overdue after a late ping")
 		}
 	})

@@ -98,6 +98,8 @@ func (c *conn) leaveRecords() {
 // sender describes the publisher of p to the Appender.
 func (c *conn) sender(d *destination, p *packet.Publish) ingest.Sender {
 	from := ingest.Sender{Principal: c.principal, Client: c.client, Topic: d.topic, HasUnacked: p.QoS > 0 && c.pace.hasUnacked}
+	from.Reviewer = c.reviewer(p, d.route.Acks == metadata.AcksNone)
+	from.IsOverdue = c.clock.overdueReads > 0
 	switch {
 	case p.QoS == 2, d.route.Local: // control traffic
 	case c.activity.count <= shortVisit: // it may have connected only for this

@@ -65,6 +65,8 @@ import (
 //	no buffer space in the Appender         dropped; a large one waits   the connection waits
 //	other errors, such as too few replicas  dropped                      deferred
 //
+// A message that has waited through a failure may be withdrawn; see review.go.
+//
 // A message that can never be stored is rejected (rejectMessage). It goes to the stream for rejected messages instead
 // of its own, up to a rate limit. At QoS 1 and 2 it is then acknowledged, in MQTT 5 with an error code, because the
 // client would otherwise resend it forever. If that stream can't take it right now, it is deferred.
@@ -122,7 +124,8 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 	c.s.count.received[p.QoS].Inc()
 	c.s.count.receivedBytes.Add(len(p.Payload))
 
-	// If this packet was read late, the client may have resent it to another gateway. Only QoS 2 forbids storing both.
+	// If this packet was read late, the client may have resent it to another gateway. QoS 2 forbids storing both, so it needs
+	// more than the check in review.go.
 	if p.QoS == 2 {
 		if err := c.checkNotMoved(); err != nil {
 			return err
@@ -217,14 +220,11 @@ func (c *conn) publishReliable(p *packet.Publish, seq uint64) {
 			return
 		}
 	}
-	done := ingest.Completion(c)
-	if c.isRecoverable(p) {
-		// After a failover, the log is searched for the record. The session must say where to start before it is there.
-		if d.route != nil && c.incoming.addSearchStart(d.partition, c.s) {
-			c.saveSession()
-		}
-		done = qos2Completion{c} // it keeps the record from arriving after that search
+	// After a failover, the log is searched for the record. The session must say where to start before it is there.
+	if c.isRecoverable(p) && d.route != nil && c.incoming.addSearchStart(d.partition, c.s) {
+		c.saveSession()
 	}
+	done := ingest.Completion(c)
 	// With acks = 0, a stream trades durability for latency, and the ack does not wait for Complete.
 	ackImmediately := d.route != nil && d.route.Acks == metadata.AcksNone
 	if ackImmediately {

@@ -283,7 +283,7 @@ func TestBridgeNotifications(t *testing.T) {
 
 func TestRejectedWillIsStored(t *testing.T) {
 	g := start(t, storeRejectedMessages)
-	g.PublishWill("press-7", session.Owner{User: "adam", HasPassword: true}, &session.Will{Message: packet.Publish{Topic: []byte("$aws/gone"), Payload: []byte("x"), QoS: 1}}, func(err error) {
+	g.PublishWill(t.Context(), "press-7", session.Owner{User: "adam", HasPassword: true}, &session.Will{Message: packet.Publish{Topic: []byte("$aws/gone"), Payload: []byte("x"), QoS: 1}}, func(err error) {
 		if err != nil {
 			t.Errorf("got %v, want no error, since the will is stored as rejected", err)
 		}
@@ -398,7 +398,7 @@ func (a fullAppender) AppendFrom(ctx context.Context, _ ingest.Sender, _ metadat
 func TestWillDoesNotWaitForSpace(t *testing.T) {
 	g := start(t, func(c *setup) { c.Appender = fullAppender{t} })
 	var response error
-	g.PublishWill("press-7", session.Owner{}, &session.Will{Message: packet.Publish{Topic: []byte("gone")}}, func(err error) { response = err })
+	g.PublishWill(t.Context(), "press-7", session.Owner{}, &session.Will{Message: packet.Publish{Topic: []byte("gone")}}, func(err error) { response = err })
 	if response == nil {
 		t.Error("no error for a will that is not stored")
 	}

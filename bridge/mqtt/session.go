@@ -341,7 +341,7 @@ func (c *conn) saveWithin(timeout time.Duration) error {
 func (s *Server) LivePositions() map[metadata.PartitionID]int64 { return s.fanout.Positions() }
 
 // PublishWill implements session.Publish.
-func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, done func(error)) {
+func (s *Server) PublishWill(ctx context.Context, client string, o session.Owner, w *session.Will, done func(error)) {
 	router := s.config.Routes.Router()
 	d := new(router.resolve(string(w.Message.Topic), client))
 	err := d.rejection()
@@ -359,7 +359,7 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 		err = errDiskQuota
 		r := m.ToRecord(&w.Message, &opts, time.Now())
 		if d.route.Local || s.config.DiskQuota.Take(opts.Principal, client, w.Message.Size(packet.V5)) {
-			err = s.config.Appender.AppendFrom(noWait, ingest.Sender{Topic: d.topic}, d.partition, r, willCompletion(done), 0)
+			err = s.config.Appender.AppendFrom(noWait, ingest.Sender{Topic: d.topic, Reviewer: willReviewer{ctx}}, d.partition, r, willCompletion(done), 0)
 		}
 		if s.detectFull(err) {
 			s.publishUnstored(s.newLiveCopy(d, r, &publishID{client: client, user: o.User}))

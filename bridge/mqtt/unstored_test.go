@@ -215,7 +215,7 @@ func TestWillWhileTheDiskIsFull(t *testing.T) {
 			c.nc.Close()
 			g.panel.wantOnly("offline 0")
 			will := &session.Will{Message: packet.Publish{Topic: []byte("state"), Payload: []byte("offline"), QoS: 1}}
-			g.PublishWill("c", session.Owner{}, will, func(error) {})
+			g.PublishWill(t.Context(), "c", session.Owner{}, will, func(error) {})
 			g.panel.wantOnly()
 		}
 	})

@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 	"testing"
+	"time"
 
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -43,6 +44,9 @@ type publisher struct {
 
 func (p *publisher) Complete(uint64, int64, error) bool { <-p.window; return false }
 func (p *publisher) Flush()                             {}
+
+func (localLeader) LastLapse() (time.Time, bool)              { return time.Time{}, false }
+func (localLeader) SeenEnd(metadata.PartitionID) (_, _ int64) { return 0, 0 }
 
 func BenchmarkPublish(b *testing.B) {
 	for _, name := range []string{"store", "forwarder"} {

@@ -65,7 +65,8 @@ func (r *route) submitForClient(a *replica.Append, records int) {
 // all clients. r.mu must be held.
 func (r *route) releaseClients(now time.Time) {
 	lacksReplicas := errors.Is(r.q.lastErr, replica.ErrNotEnoughReplicas)
-	if !lacksReplicas && !errors.Is(r.q.lastErr, replica.ErrNoLeader) {
+	lacksLeader := errors.Is(r.q.lastErr, replica.ErrNoLeader) || r.q.awaitsCheck(now)
+	if !lacksReplicas && !lacksLeader {
 		return
 	}
 	for _, it := range r.q.pending() {

@@ -35,6 +35,9 @@ func (d *Direct) Run(ctx context.Context) error {
 // IsLocal implements [ingest.Journal].
 func (d *Direct) IsLocal() bool { return true }
 
+// Seen implements [ingest.Journal]. No other gateway stores anything.
+func (d *Direct) Seen(metadata.PartitionID) ingest.Seen { return ingest.Seen{} }
+
 // IsOwn implements [Journal]. There is no other gateway.
 func (d *Direct) IsOwn(metadata.PartitionID, int64) bool { return true }
 

@@ -23,11 +23,21 @@
 // A batch is never renumbered, because a request that has timed out may still reach a leader. If earlier batches
 // were rejected, withdrawn or forgotten, the leader reports a gap, and the batch is resent with [replica.AfterGap].
 //
-// # Withdrawn records
+// # Records that have waited
 //
-// A device that gets no acknowledgment resends its message, possibly to another gateway. Before each attempt,
-// the sender of a record may therefore withdraw it (see [ingest.Withdrawer]), and only the rest of the batch
-// is sent.
+// A device that gets no acknowledgment moves to another gateway, resends its message there, and goes on with newer ones.
+// Before each attempt, the sender of a record may therefore withdraw it (see [ingest.Reviewer]), and only the rest of
+// the batch is sent.
+//
+// A gateway does not see its devices leave while it is out of touch itself. A batch that has waited through such an
+// interruption is held until the gateway has read what the others have stored meanwhile; see check.go. Its reviewers
+// then learn which records are superseded. An interruption is one of these:
+//
+//   - A lapse: the gateway was frozen, cut off or fenced; see [replica.Manager.LastLapse].
+//   - The leader did not respond, although the site has not lost it. That includes a request that TCP has held up, which
+//     the leader rejects.
+//
+// An ordinary failover is neither, and neither is a slow disk.
 //
 // # Late batches
 //

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -35,6 +36,10 @@ type SiteLeader interface {
 	// Watch returns a channel that receives a value whenever Image changes, and a function that cancels the
 	// subscription.
 	Watch() (<-chan struct{}, func())
+
+	// These are documented at [replica.Manager].
+	LastLapse() (noticedAt time.Time, isRecent bool)
+	SeenEnd(metadata.PartitionID) (end, beforeLapse int64)
 }
 
 // Config configures a Forwarder.
@@ -47,7 +52,13 @@ type Config struct {
 	// Full reports whether a partition cannot accept records because the disk of its leader, or of too many
 	// followers, is full. Its records are then rejected immediately, since they would otherwise wait in
 	// memory for the rest of the outage. It may be nil.
-	Full   func(metadata.PartitionID) bool
+	Full func(metadata.PartitionID) bool
+
+	// FindLatest reads a partition from an offset to beyond its last acknowledged record. For each MQTT topic in latest,
+	// it stores the offset of the last record that is, or may be, on that topic and from another producer. It is
+	// needed only for records with an [ingest.Reviewer].
+	FindLatest func(ctx context.Context, p metadata.PartitionID, from, ownProducer int64, latest map[string]int64) error
+
 	Logger *slog.Logger
 }
 
@@ -62,6 +73,7 @@ type Forwarder struct {
 	cfg       Config
 	log       *slog.Logger
 	sendQueue sendQueue
+	checks    sync.WaitGroup
 
 	mu      sync.RWMutex
 	routes  map[metadata.PartitionID]*route
@@ -100,6 +112,7 @@ func (f *Forwarder) stop() {
 	for _, r := range f.all() {
 		r.close()
 	}
+	f.checks.Wait()
 }
 
 // all returns the routes, sorted by partition.
@@ -113,7 +126,7 @@ func (f *Forwarder) all() []*route {
 func (f *Forwarder) changed() {
 	image := f.cfg.Leader.Image()
 	for _, r := range f.all() {
-		r.setMetadata(image.Partition(r.id))
+		r.setMetadata(image)
 	}
 	f.sendQueue.flush()
 }
@@ -144,6 +157,17 @@ func (f *Forwarder) IsOwn(id metadata.PartitionID, producerID int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.q.numberer.next.ID == producerID
+}
+
+// Seen implements [ingest.Journal]. If the local replica is behind or absent, this gateway's last record tells more.
+func (f *Forwarder) Seen(id metadata.PartitionID) ingest.Seen {
+	seen := ingest.Seen{At: time.Now()}
+	seen.End, seen.BeforeLapse = f.cfg.Leader.SeenEnd(id)
+	seen.End = max(seen.End, f.route(id).ackedEnd.Load())
+	if seen.BeforeLapse < 0 {
+		seen.BeforeLapse = seen.End
+	}
+	return seen
 }
 
 // IsLocal implements ingest.Journal.

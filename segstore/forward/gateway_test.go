@@ -10,6 +10,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
@@ -39,6 +40,12 @@ type testGateway struct {
 	lagging       *metadata.Image // if not nil, the leaders' metadata is older than image
 	changed       chan struct{}
 	minInsync     int
+	lastBatch     []byte // that a leader has accepted
+
+	othersTopics            []string // of the records that other gateways have stored, by offset
+	seenEnd, endBeforeLapse int64    // in othersTopics
+	lapsedAt                time.Time
+	checks                  int // calls of findLatest
 
 	store *segstore.Store
 	f     *Forwarder
@@ -67,7 +74,7 @@ func (g *testGateway) open() {
 	if g.store, err = segstore.Open(segstore.Config{Dir: g.dir}); err != nil {
 		g.t.Fatal(err)
 	}
-	g.f = New(Config{Leader: g,
+	g.f = New(Config{Leader: g, FindLatest: g.findLatest,
 		Image:     func() *metadata.Image { g.mu.Lock(); defer g.mu.Unlock(); return g.image },
 		MinInsync: func(metadata.StreamConfig, int) int { return g.minInsync }})
 	ctx, cancel := context.WithCancel(context.Background())
@@ -103,6 +110,20 @@ func (g *testGateway) Image() *metadata.Image {
 // Watch implements SiteLeader.
 func (g *testGateway) Watch() (<-chan struct{}, func()) { return g.changed, func() {} }
 
+// LastLapse implements SiteLeader.
+func (g *testGateway) LastLapse() (time.Time, bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.lapsedAt, !g.lapsedAt.IsZero()
+}
+
+// SeenEnd implements SiteLeader.
+func (g *testGateway) SeenEnd(metadata.PartitionID) (end, beforeLapse int64) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.seenEnd, g.endBeforeLapse
+}
+
 // Deliver implements Leader.
 func (g *testGateway) Deliver(batches []*replica.Append) {
 	g.mu.Lock()
@@ -119,6 +140,7 @@ func (g *testGateway) Deliver(batches []*replica.Append) {
 		}
 		if err == nil {
 			a.Err = g.leader(a.Partition).accept(a.Batch)
+			g.lastBatch = slices.Clone(a.Batch)
 		}
 		ready = append(ready, a)
 	}
@@ -191,7 +213,9 @@ func (g *testGateway) publish(p metadata.PartitionID, first, last int64, c inges
 
 // append appends record n to a partition.
 func (g *testGateway) append(p metadata.PartitionID, n int64, c ingest.Completion) error {
-	return g.acc.Append(g.t.Context(), p, &batch.Record{Value: binary.BigEndian.AppendUint64(nil, uint64(n))}, c, uint64(n))
+	var from ingest.Sender
+	from.Reviewer, _ = c.(ingest.Reviewer)
+	return g.acc.AppendFrom(g.t.Context(), from, p, &batch.Record{Value: binary.BigEndian.AppendUint64(nil, uint64(n))}, c, uint64(n))
 }
 
 // await waits until ok returns true. name describes the condition.

@@ -7,6 +7,7 @@ import (
 
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
 	"cistern/segstore/replica"
 )
 
@@ -18,9 +19,10 @@ type Item struct {
 	Deferred time.Duration // as in ingest.Batch
 	Owner    any           // for the caller's use; ignored by the queue
 
-	// Withdraw, if not nil, is like ingest.Batch.Withdraw. An item with no records left completes without an
-	// error.
-	Withdraw func(stalled bool) (rest []byte, records int32, changed bool)
+	// Review, if not nil, is like ingest.Batch.Review. An item with no records left completes without an error.
+	Review func(w ingest.Wait, latest map[string]int64) (rest []byte, records int32, changed bool)
+	// CheckedAt is when its records were last known to be newer than those of the site; zero if some never were.
+	CheckedAt time.Time
 
 	// The result, set when the item appears in Effects.Completed.
 	Offset int64 // offset on the leader; -1 if unknown

@@ -11,6 +11,7 @@ import (
 
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
 	"cistern/segstore/replica"
 )
 
@@ -110,7 +111,7 @@ func (m *model) submit() {
 		m.t.Fatal(err)
 	}
 	it := &Item{Data: data, Records: int32(n), Acks: metadata.AcksAll}
-	it.Withdraw = func(bool) ([]byte, int32, bool) {
+	it.Review = func(ingest.Wait, map[string]int64) ([]byte, int32, bool) {
 		if !m.hasFailures || m.rng.IntN(20) > 0 {
 			return nil, 0, false
 		}
@@ -148,6 +149,14 @@ func (m *model) apply(e *Effects) {
 	if len(m.requests[m.leaderNo]) > MaxInFlight {
 		m.t.Fatalf("%d batches in flight, want at most %d", len(m.requests[m.leaderNo]), MaxInFlight)
 	}
+	if e.Check == nil {
+		return
+	}
+	var err error
+	if m.hasFailures && m.rng.IntN(4) == 0 {
+		err = replica.ErrUnreachable
+	}
+	m.apply(m.q.Checked(m.now, map[string]int64{}, err))
 }
 
 // dropDelayed removes the delayed requests, which are the only ones with Done set.

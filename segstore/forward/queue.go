@@ -6,6 +6,8 @@ import (
 
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
 	"cistern/segstore/replica"
 )
 
@@ -32,6 +34,11 @@ type Queue struct {
 	backoff  retry.Backoff // reset after a success
 	lastErr  error         // the leader's last error, or nil after a success; while set, batches are sent one at a time
 
+	// The latest interruptions; see check.go.
+	lapsedAt      time.Time
+	unreachableAt time.Time // when the leader last did not respond
+	check         *Check    // nil unless one is under way
+
 	lateAt time.Time // when a batch was last sent after waiting for replica.LateAfter
 
 	counts Counts
@@ -48,6 +55,7 @@ type Counts struct {
 type Effects struct {
 	Completed []*Item    // report the results to their senders
 	Send      []*Attempt // send to the leader, in order; then call Responded
+	Check     *Check     // if not nil, carry it out; then call Checked
 	Wake      time.Time  // call Tick at this time; zero if not needed
 }
 
@@ -125,22 +133,27 @@ func (q *Queue) fillWindow(now time.Time) {
 	for len(q.fresh) > 0 && len(q.window) < MaxInFlight {
 		it := q.fresh[0]
 		q.fresh = pop(q.fresh)
-		if !q.withdraw(now, it) && q.assignNumber(it) {
+		if !q.review(now, it, nil) && q.assignNumber(it) {
 			q.window = append(q.window, it)
 		}
 	}
 }
 
-// withdraw removes from a batch the records that their senders have withdrawn. If none remain, it completes
-// the batch and returns true.
+// review removes from a batch the records that their senders withdraw. If none remain, it completes the batch and
+// returns true. latest is the result of a check, or nil.
 //
 // The batch keeps its first sequence number, so a leader that already has the whole batch treats the
 // remainder as a duplicate. Any other leader sees a gap before the next batch.
-func (q *Queue) withdraw(now time.Time, it *Item) (completed bool) {
-	if it.Withdraw == nil {
+func (q *Queue) review(now time.Time, it *Item, latest map[string]int64) (completed bool) {
+	if it.Review == nil {
 		return false
 	}
-	rest, records, changed := it.Withdraw(q.failedAt.After(it.since) && now.Sub(it.since) >= StalledAfter)
+	waited := now.Sub(it.since)
+	rest, records, changed := it.Review(ingest.Wait{
+		IsDelayed:     waited >= replica.MaxGap,
+		IsStalled:     waited >= StalledAfter && q.failedAt.After(it.since),
+		IsInterrupted: latest != nil,
+	}, latest)
 	if !changed {
 		return false
 	}
@@ -150,6 +163,9 @@ func (q *Queue) withdraw(now time.Time, it *Item) (completed bool) {
 	}
 	it.Data = rest
 	it.Records = records
+	if h, err := batch.ParseHeader(rest); err == nil && h.Late() {
+		it.late = true
+	}
 	if it.producer.ID != 0 {
 		_ = it.setProducer(it.producer) // cannot fail, since the batch was just built
 	}
@@ -181,6 +197,10 @@ func (q *Queue) send(now time.Time) {
 			continue
 		}
 		if len(q.inFlight) >= limit || (i > 0 && it.producer.ID != q.window[i-1].producer.ID) {
+			return
+		}
+		if q.needsCheck(now, it) {
+			q.startCheck(now)
 			return
 		}
 		q.checkLate(now, it)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
 	"cistern/segstore/replica"
 )
 
@@ -211,7 +212,7 @@ func TestLateRequestsAfterGap(t *testing.T) {
 	m.submit()
 	late := slices.Clone(m.inFlight())
 	want := m.items[late[1].Item]
-	late[0].Item.Withdraw = func(bool) ([]byte, int32, bool) { return nil, 0, true }
+	late[0].Item.Review = func(ingest.Wait, map[string]int64) ([]byte, int32, bool) { return nil, 0, true }
 	delete(m.items, late[0].Item)
 	for _, a := range late {
 		m.reply(a, replica.ErrUnreachable)

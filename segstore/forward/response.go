@@ -58,6 +58,9 @@ func (q *Queue) handleError(now time.Time, a *Attempt, err error) {
 		q.paused = true
 		q.retryAt = now
 	}
+	if errors.Is(err, replica.ErrUnreachable) {
+		q.unreachableAt = now
+	}
 	it.inDoubt = it.inDoubt || !isNotAccepted(err)
 	headOfWindow := len(q.window) > 0 && q.window[0] == it
 	switch {
@@ -110,7 +113,7 @@ func (q *Queue) resume(now time.Time) {
 	}
 	q.paused = false
 	q.failedAt = now
-	q.window = slices.DeleteFunc(q.window, func(it *Item) bool { return q.withdraw(now, it) })
+	q.window = slices.DeleteFunc(q.window, func(it *Item) bool { return q.review(now, it, nil) })
 	for _, it := range q.window {
 		if it.sent {
 			it.sent = false

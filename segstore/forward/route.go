@@ -1,7 +1,9 @@
 package forward
 
 import (
+	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"cistern/gossip/metadata"
@@ -19,6 +21,7 @@ type route struct {
 	closed bool
 
 	// From the most recent metadata.
+	leader         metadata.NodeID
 	leaderEpoch    int32
 	partitionEpoch int32
 
@@ -26,13 +29,18 @@ type route struct {
 	timer    *time.Timer // calls wake
 	timerEnd time.Time   // when the timer fires; zero if it is not running
 
+	cancelCheck context.CancelFunc // of the last check
+	ackedEnd    atomic.Int64       // the offset after the last acknowledged batch, or -1
+
 	unproven int64 // the value of Counts.Unproven that was last logged
 }
 
 // addRoute creates a route. Forwarder.mu must be held.
 func (f *Forwarder) addRoute(id metadata.PartitionID) *route {
-	r := &route{f: f, id: id}
+	r := &route{f: f, id: id, cancelCheck: func() {}}
+	r.ackedEnd.Store(-1)
 	if s := f.cfg.Leader.Image().Partition(id); s != nil {
+		r.leader = s.Leader
 		r.leaderEpoch = s.LeaderEpoch
 		r.partitionEpoch = s.PartitionEpoch
 	}
@@ -47,19 +55,33 @@ func (f *Forwarder) addRoute(id metadata.PartitionID) *route {
 func (r *route) submit(b *ingest.Batch, release func(error)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	it := &Item{Data: b.Data, Records: int32(b.Records), Acks: b.Acks, Deferred: b.Deferred, Owner: b, Withdraw: b.Withdraw, Offset: -1, release: release}
+	it := &Item{Data: b.Data, Records: int32(b.Records), Acks: b.Acks, Deferred: b.Deferred, Owner: b, Offset: -1, release: release}
+	if b.HasReviewer() {
+		it.Review = b.Review
+	}
+	if !b.IsOverdue {
+		it.CheckedAt = b.Seen.At
+	}
 	if r.closed || r.f.stopped.Load() {
 		it.Err = ingest.ErrUnavailable
 		r.complete(it)
 		return
 	}
-	r.apply(r.q.Submit(time.Now(), it))
+	r.apply(r.q.Submit(r.now(), it))
+}
+
+// now returns the time of an event, and tells the queue of any lapse before it. r.mu must be held.
+func (r *route) now() time.Time {
+	lapse, _ := r.f.cfg.Leader.LastLapse()
+	r.q.Lapsed(lapse)
+	return time.Now()
 }
 
 // setMetadata passes a change in the partition's metadata to the queue.
-func (r *route) setMetadata(s *metadata.PartitionState) {
+func (r *route) setMetadata(image *metadata.Image) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	s := image.Partition(r.id)
 	if r.closed || s == nil || s.Leader == metadata.NoNode {
 		return
 	}
@@ -67,9 +89,16 @@ func (r *route) setMetadata(s *metadata.PartitionState) {
 		return // nothing has changed
 	}
 	hasNewLeader := s.LeaderEpoch != r.leaderEpoch
+	if hasNewLeader {
+		r.cancelCheck() // it may be waiting for the previous one
+		if image.Members[r.leader].Fenced {
+			r.q.LeaderFailed()
+		}
+	}
+	r.leader = s.Leader
 	r.leaderEpoch = s.LeaderEpoch
 	r.partitionEpoch = s.PartitionEpoch
-	r.apply(r.q.Changed(time.Now(), hasNewLeader))
+	r.apply(r.q.Changed(r.now(), hasNewLeader))
 }
 
 // apply carries out effects. r.mu must be held, which keeps completions and attempts in order.
@@ -78,8 +107,13 @@ func (r *route) apply(e *Effects) {
 		r.complete(it)
 	}
 	for _, a := range e.Send {
-		a.Done = func(*replica.Append) { r.handleResponse(a) }
+		a.Done = func(*replica.Append) {
+			r.handle(func(now time.Time) *Effects { return r.q.Responded(now, a, a.BaseOffset, a.Err) })
+		}
 		r.f.sendQueue.add(&a.Append)
+	}
+	if e.Check != nil {
+		r.runCheck(e.Check)
 	}
 	r.wakeAt = e.Wake
 	r.setTimer()
@@ -102,7 +136,7 @@ func (r *route) setTimer() {
 func (r *route) wake() {
 	r.mu.Lock()
 	r.timerEnd = time.Time{}
-	if now := time.Now(); r.closed || r.wakeAt.IsZero() || r.wakeAt.After(now) {
+	if now := r.now(); r.closed || r.wakeAt.IsZero() || r.wakeAt.After(now) {
 		r.setTimer()
 	} else {
 		r.apply(r.q.Tick(now))
@@ -111,12 +145,12 @@ func (r *route) wake() {
 	r.f.sendQueue.flush()
 }
 
-// handleResponse passes the leader's response for an attempt to the queue.
-func (r *route) handleResponse(a *Attempt) {
+// handle passes the result of an attempt or a check to the queue.
+func (r *route) handle(event func(now time.Time) *Effects) {
 	r.mu.Lock()
 	if !r.closed {
-		now := time.Now()
-		effects := r.q.Responded(now, a, a.BaseOffset, a.Err)
+		now := r.now()
+		effects := event(now)
 		r.releaseClients(now)
 		r.apply(effects)
 	}
@@ -127,6 +161,9 @@ func (r *route) handleResponse(a *Attempt) {
 // complete completes the ingest batch that owns an item.
 func (r *route) complete(it *Item) {
 	b := it.Owner.(*ingest.Batch)
+	if it.Offset >= 0 {
+		r.ackedEnd.Store(it.Offset + int64(it.Records))
+	}
 	if it.InFlight() {
 		b.Data = nil // an attempt may still be reading the bytes
 	}
@@ -138,6 +175,7 @@ func (r *route) close() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.closed = true
+	r.cancelCheck()
 	r.wakeAt = time.Time{}
 	r.timer.Stop()
 	for _, it := range r.q.pending() {

@@ -1,6 +1,7 @@
 package forward
 
 import (
+	"cistern/segstore/ingest"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -15,11 +16,14 @@ type withdrawer struct {
 	isWithdrawn atomic.Bool
 }
 
-func (w *withdrawer) Withdraws(stalled bool) bool {
-	if stalled {
+func (w *withdrawer) Review(wait ingest.Wait) ingest.Verdict {
+	if wait.IsStalled {
 		w.isWithdrawn.Store(true)
 	}
-	return w.isWithdrawn.Load()
+	if w.isWithdrawn.Load() {
+		return ingest.Withdraw
+	}
+	return ingest.Send
 }
 
 // Records delayed by an outage are withdrawn from both in-flight and queued batches. The other records in

@@ -71,6 +71,11 @@ type Sender struct {
 	Patience time.Duration
 	// HasUnacked means that the client can't be told this record's result before those of earlier records.
 	HasUnacked bool
+
+	// Reviewer is nil if the record is stored however long it has waited.
+	Reviewer Reviewer
+	// IsOverdue means that the client may have sent the record during this gateway's latest lapse; see [Seen].
+	IsOverdue bool
 }
 
 // Accumulator collects records for every partition of one store.

@@ -66,6 +66,9 @@ type pendingBatch struct {
 	producer      batch.Producer // identifies the clock if it is unset; see clocks
 	acks          metadata.Acks
 	waiters       []waiter
+	seen          Seen
+	reviewed      []reviewed
+	isOverdue     bool
 	draws         []*draw
 	topics        *pendingTopics // nil if Flush has no reason to wait for the batch
 	heldTopics    []string       // see Interest.Hold
@@ -136,6 +139,10 @@ func (c *collector) append(ctx context.Context, from *Sender, p *partition, r *b
 		return false, fmt.Errorf("%s: %w", p.id, storeError(err))
 	}
 	b := p.open
+	if from.Reviewer != nil && !c.acc.cfg.Journal.IsLocal() {
+		b.reviewed = append(b.reviewed, reviewed{Reviewer: from.Reviewer, topic: from.Topic, index: int32(len(b.waiters)), isOverdue: from.IsOverdue})
+		b.isOverdue = b.isOverdue || from.IsOverdue
+	}
 	b.waiters = append(b.waiters, waiter{completion, seq})
 	isRetained := r.IsRetained()
 	b.hasRetained = b.hasRetained || isRetained
@@ -236,6 +243,7 @@ func (c *collector) begin(p *partition, clock clockMark) error {
 	b.codec = p.config.Codec
 	b.partition = p
 	b.acks = p.config.Acks
+	b.seen = c.acc.cfg.Journal.Seen(p.id)
 	b.clock = clock
 	b.producer = c.clocks.batchProducer(clock)
 	if clock.unset {
@@ -312,6 +320,7 @@ func (c *collector) release(b *pendingBatch) {
 	b.heldTopics = nil
 	b.bytes = 0
 	b.hasRetained = false
+	b.isOverdue = false
 	if cap(b.waiters) > maxReusedWaiters {
 		b.waiters = nil
 	}

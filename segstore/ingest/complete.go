@@ -164,10 +164,13 @@ func (c *collector) recycle(s *sentBatch) {
 	}
 	if cap(s.waiters) > maxReusedWaiters {
 		s.waiters = nil
+		s.reviewed = nil
 	}
 	s.partition = nil
 	s.group = nil
-	s.withdrawable = nil
+	clear(s.reviewed)
+	s.reviewed = s.reviewed[:0]
+	s.withdrawn = 0
 	s.BaseOffset = 0
 	s.Err = nil
 	if len(c.freeSent) < maxFreeBatches {

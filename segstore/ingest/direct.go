@@ -15,6 +15,8 @@ func (d direct) IsLocal() bool { return true }
 
 func (d direct) LeaderID(metadata.PartitionID) int32 { return 0 }
 
+func (d direct) Seen(metadata.PartitionID) Seen { return Seen{} }
+
 func (d direct) CheckWritable(p metadata.PartitionID) error { return CheckLog(d.Log(p)) }
 
 func (d direct) Submit(batches []*Batch) {

@@ -24,6 +24,9 @@ type Journal interface {
 	// leader are submitted together.
 	LeaderID(p metadata.PartitionID) int32
 
+	// Seen returns how far this gateway has seen a partition's log.
+	Seen(p metadata.PartitionID) Seen
+
 	// Submit accepts batches that were collected together, and calls each one's Done exactly once. The
 	// batches of a partition are submitted and completed in order.
 	Submit(batches []*Batch)
@@ -48,6 +51,9 @@ type Batch struct {
 	BaseOffset int64
 	Err        error
 
-	withdrawable []withdrawable
-	withdrawn    int // how many of them have been withdrawn
+	Seen      Seen // zero if the journal is local
+	IsOverdue bool // some record has Sender.IsOverdue
+
+	reviewed  []reviewed
+	withdrawn int // how many of them have been withdrawn
 }

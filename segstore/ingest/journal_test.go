@@ -41,6 +41,7 @@ func (j *fakeJournal) Stream(name string) (metadata.StreamConfig, bool) {
 
 func (j *fakeJournal) IsLocal() bool { return j.local }
 
+func (j *fakeJournal) Seen(metadata.PartitionID) Seen      { return Seen{} }
 func (j *fakeJournal) LeaderID(metadata.PartitionID) int32 { return 0 }
 
 func (j *fakeJournal) CheckWritable(metadata.PartitionID) error {

@@ -127,7 +127,9 @@ func (c *collector) takeBatches(g *group) {
 		b.draws = nil
 		s.topics = b.topics
 		b.topics = nil
-		s.findWithdrawable(s.waiters)
+		s.reviewed, b.reviewed = b.reviewed, s.reviewed
+		s.Seen = b.seen
+		s.IsOverdue = b.isOverdue
 		c.hold(s.partition, batchOverhead)
 		c.lastNumber++
 		s.number = c.lastNumber

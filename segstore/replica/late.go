@@ -1,10 +1,8 @@
 package replica
 
 import (
-	"context"
 	"time"
 
-	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
 
@@ -120,32 +118,4 @@ func (m *Manager) LastLate(id metadata.PartitionID) OffsetRange {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.ages.lastLate
-}
-
-// IsThawing reports whether this process has just been frozen for LateAfter or longer. What it receives now may have
-// been sent long ago.
-func (m *Manager) IsThawing() bool {
-	awakeAt := time.Duration(m.awakeAt.Load())
-	if awakeAt == 0 {
-		return false
-	}
-	now := m.now()
-	return now-awakeAt >= LateAfter || now < time.Duration(m.thawedAt.Load())
-}
-
-// detectFreezes keeps IsThawing up to date until ctx is canceled. It has its own goroutine because the periodic
-// checks may wait for the disk.
-func (m *Manager) detectFreezes(ctx context.Context) {
-	defer m.awakeAt.Store(0)
-	for retry.Sleep(ctx, retry.UntilNext(time.Second)) == nil {
-		m.noteAwake()
-	}
-}
-
-func (m *Manager) noteAwake() {
-	now := m.now()
-	if last := time.Duration(m.awakeAt.Load()); last != 0 && now-last >= LateAfter {
-		m.thawedAt.Store(int64(now + thawTime))
-	}
-	m.awakeAt.Store(int64(now))
 }

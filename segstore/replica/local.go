@@ -30,6 +30,7 @@ type localReplica struct {
 	mu                 sync.Mutex
 	p                  *Partition
 	ages               recordAges
+	seenEnds           seenEnds
 	members            map[metadata.NodeID]metadata.Member // from the last applied image
 	pending            []pendingAppend                     // sorted by end offset
 	watchers           map[*changeWatcher]struct{}         // one for each session that includes this partition
@@ -263,6 +264,7 @@ func (l *localReplica) applyAndUnlock(e Effects) {
 	restoreProducers := l.p.HasIncompleteProducers() && !l.restoringProducers // happens after an unclean election that removed many records
 	l.restoringProducers = l.restoringProducers || restoreProducers
 	l.updateAges()
+	l.updateSeenEnds()
 	if e.HighWatermarkMoved {
 		l.noteCommit(e.HighWatermark)
 		l.log.SetHighWatermark(e.HighWatermark)

@@ -91,8 +91,8 @@ type Manager struct {
 	orphanBudget orphanBudget
 	fullUntil    atomic.Int64 // a time.Duration; see IsUnfitToLead
 	lastHandover atomic.Int64 // when this gateway was last unable to lead, as a time.Duration
-	awakeAt      atomic.Int64 // when detectFreezes last ran, as a time.Duration; 0 if it is not running
-	thawedAt     atomic.Int64 // a time.Duration; see IsThawing
+	lapses       lapses
+	endQueries   endQueries
 
 	repairer *repair.Repairer
 	readers  atomic.Pointer[Readers]
@@ -115,6 +115,7 @@ func NewManager(cfg Config) *Manager {
 	}
 	m.fetches.byNode = map[metadata.NodeID]*session[FetchPartition]{}
 	m.reads.byNode = map[metadata.NodeID]*session[ReadPartition]{}
+	m.endQueries.waiting = map[metadata.NodeID][]endQuery{}
 	m.committers = map[string]laneCommitter{}
 	if cfg.Standalone {
 		m.cfg.MinInsync = func(metadata.StreamConfig, int) int { return 1 }
@@ -247,6 +248,7 @@ func (m *Manager) Apply(image *metadata.Image) error {
 		return nil
 	}
 	newer := image.Index != m.image.Index
+	m.noteFenced(image)
 	m.image = image
 	self := m.self
 	m.mu.Unlock()

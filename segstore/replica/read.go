@@ -46,7 +46,7 @@ type ReadResult struct {
 	Resume        int64  // set with ErrCorrupt
 	OldBelow      int64  // records below this offset are older than LateAfter; 0 if the requested offset is beyond them
 
-	End metadata.LogEnd // see RepairFetchResponse; only Offset is set, and only if the reader's high watermark is unknown
+	End metadata.LogEnd // see RepairFetchResponse; set only if the reader's high watermark is unknown; 0.10.0 sends no Epoch
 }
 
 // Read serves a request from the local replicas. It returns as soon as one of the partitions has changed, or
@@ -86,6 +86,7 @@ func (m *Manager) readPartition(f *ReadPartition, remaining int) (result ReadRes
 	result.HighWatermark = l.log.HighWatermark()
 	if f.HighWatermark < 0 {
 		result.End.Offset = l.log.EndOffset()
+		result.End.Epoch = epochBefore(l.log, result.End.Offset)
 	}
 	if result.HighWatermark <= f.HighWatermark {
 		return result, false

@@ -3,6 +3,7 @@ package table
 import (
 	"bytes"
 	"context"
+	"errors"
 	"sync"
 
 	"cistern/gossip/base/chans"
@@ -25,15 +26,18 @@ type logPart struct {
 	from, to    int64
 }
 
+// ErrUnreadable means that this gateway's disk can't supply a table's latest records right now.
+var ErrUnreadable = errors.New("the disk can't supply the latest records of the table")
+
 // Newest is like Get, but includes records that are on this gateway's disk and may not be acknowledged. It
 // returns nil if there is no value. A follower learns that a record is acknowledged later than its writer
 // does, and if the leader fails, not until after an election. Get may therefore miss an acknowledged value,
-// whereas Newest on an in-sync replica returns that value or a later one, unless the disk is unreadable.
-func (t *Table) Newest(key string) []byte {
+// whereas Newest after [Table.AwaitCurrent] returns that value or a later one, or else [ErrUnreadable].
+func (t *Table) Newest(key string) ([]byte, error) {
 	part := logPart{log: t.c.Store.Log(t.id)}
 	var value []byte
 	if part.log == nil {
-		return nil
+		return nil, nil
 	}
 	t.mu.Lock()
 	if t.values.log == part.log {
@@ -44,7 +48,11 @@ func (t *Table) Newest(key string) []byte {
 	part.truncations = part.log.Truncations()
 	part.from = max(part.from, part.log.StartOffset())
 	part.to = part.log.EndOffset()
-	for _, later := range t.unread.get(part, key) {
+	unread, err := t.unread.get(part, key)
+	if err != nil {
+		return nil, err
+	}
+	for _, later := range unread {
 		switch choose(t.c.Choose, key, value, later) {
 		case Replace:
 			value = later
@@ -52,12 +60,12 @@ func (t *Table) Newest(key string) []byte {
 			value = nil
 		}
 	}
-	return value
+	return value, nil
 }
 
 // get returns the values of a key in a part of the log. It reads each part only once, since thousands of
 // devices may connect while a table has no leader.
-func (u *unread) get(part logPart, key string) [][]byte {
+func (u *unread) get(part logPart, key string) ([][]byte, error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if part != u.part {
@@ -65,9 +73,10 @@ func (u *unread) get(part logPart, key string) [][]byte {
 		u.values = map[string][][]byte{}
 		if !u.read() { // Run deals with unreadable records
 			u.part = logPart{} // the next call reads again
+			return nil, ErrUnreadable
 		}
 	}
-	return u.values[key]
+	return u.values[key], nil
 }
 
 // read fills u.values, and reports whether it got all records. A gap may still be repaired.
@@ -82,6 +91,16 @@ func (u *unread) read() (isComplete bool) {
 		u.values[string(r.Key)] = append(u.values[string(r.Key)], bytes.Clone(r.Value))
 	}
 	return isComplete && reader.Err == nil
+}
+
+// AwaitCurrent waits until this gateway's disk has all values that were acknowledged before the call. It asks the
+// other gateways, because this one may not know that it has fallen behind. If ctx is canceled first, it returns an error.
+func (t *Table) AwaitCurrent(ctx context.Context) error {
+	index, err := t.c.Replicas.ReadIndex(ctx, t.id)
+	if err != nil || index.IsLocal {
+		return err
+	}
+	return t.await(ctx, func(v *values) bool { return v.next >= index.End.Offset })
 }
 
 // AwaitInSync waits as long as the table has a leader that the local replica is not in sync with, or until

@@ -177,7 +177,7 @@ func TestNewest(t *testing.T) {
 			if err := put(t, writer, "a", value); err != nil {
 				t.Fatal(err)
 			}
-			if got := string(behind.Newest("a")); got != value {
+			if got, _ := behind.Newest("a"); string(got) != value {
 				t.Errorf("got %q, want %q", got, value)
 			}
 		}
@@ -206,7 +206,7 @@ func TestUncommittedValueAfterRestart(t *testing.T) {
 				s.Stop(g)
 			}
 			s.Start(leader)
-			if got := leader.Table.Newest("a"); string(got) != "uncommitted" {
+			if got, _ := leader.Table.Newest("a"); string(got) != "uncommitted" {
 				t.Fatalf("on disk: got %q, want the uncommitted value", got)
 			}
 			expectValue(t, leader, "a", "committed")
@@ -415,7 +415,7 @@ func TestValuesAfterGap(t *testing.T) {
 		expectValue(t, g, "lost", "")
 		expectValue(t, g, "after", "value of after")
 		behind := table.New(table.Config{Name: "test", Store: g.Store}) // never run
-		if got := string(behind.Newest("after")); got != "value of after" {
+		if got, _ := behind.Newest("after"); string(got) != "value of after" {
 			t.Errorf("Newest returns %q, want the value after the gap", got)
 		}
 	})

@@ -348,11 +348,11 @@ func TestNewestAfterReadError(t *testing.T) {
 	await.NoError(t, ingesttest.Append(t.Context(), records, behind.id, batch.Record{Key: []byte("a"), Value: []byte("1")}))
 
 	disk.Inject(vfstest.Rule{Op: vfstest.OpRead})
-	if got := behind.Newest("a"); got != nil {
-		t.Fatalf("got %q from an unreadable disk", got)
+	if got, err := behind.Newest("a"); !errors.Is(err, ErrUnreadable) {
+		t.Fatalf("got %q, %v from an unreadable disk, want ErrUnreadable", got, err)
 	}
 	disk.Clear()
-	if got := string(behind.Newest("a")); got != "1" {
+	if got, _ := behind.Newest("a"); string(got) != "1" {
 		t.Errorf("after the disk has recovered: got %q, want 1", got)
 	}
 }

@@ -55,9 +55,12 @@ const (
 // enough for a slow radio link, where a shorter timeout would make every attempt fail. Gossip detects a dead
 // gateway sooner, which results in a call to Peers.Drop.
 func transferTimeout(bytes int) time.Duration {
-	const (
-		margin  = 5 * time.Second
-		slowest = 64 << 10 // bytes per second
-	)
-	return margin + time.Duration(bytes)*time.Second/slowest
+	const margin = 5 * time.Second
+	return margin + transferTime(bytes)
+}
+
+// transferTime returns how long the slowest supported link takes for the given number of bytes.
+func transferTime(bytes int) time.Duration {
+	const slowest = 64 << 10 // bytes per second
+	return time.Duration(bytes) * time.Second / slowest
 }

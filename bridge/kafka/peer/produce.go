@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"time"
 
 	"cistern/bridge/kafka"
 	"cistern/gossip/metadata"
@@ -29,14 +30,18 @@ func (c *call) sort() {
 	})
 }
 
-// generationTag is the custom tagged field of a Produce request that holds replica.Append.Generation.
-const generationTag = 0x637b
+// Custom tagged fields of a Produce request.
+const (
+	generationTag = 0x637b // replica.Append.Generation
+	sentAtTag     = 0x637c // when it was sent, in nanoseconds on a monotonic clock of the sender; see transit
+)
 
 // encoder builds Produce requests. It reuses a request's memory once the request has been written.
 type encoder struct {
 	req        kmsg.ProduceRequest
 	partitions []kmsg.ProduceRequestTopicPartition
-	generation int64 // in the tags of req
+	generation int64     // in the tags of req
+	start      time.Time // of the clock for sentAtTag
 }
 
 func (e *encoder) request(batches []*replica.Append) *kmsg.ProduceRequest {
@@ -48,6 +53,7 @@ func (e *encoder) request(batches []*replica.Append) *kmsg.ProduceRequest {
 		e.generation = batches[0].Generation
 		setOffset(&e.req.UnknownTags, generationTag, e.generation)
 	}
+	setOffset(&e.req.UnknownTags, sentAtTag, 1+int64(time.Since(e.start))) // 0 would omit it
 	e.req.TimeoutMillis = int32(ProduceWait.Milliseconds())
 	e.req.Topics = e.req.Topics[:0]
 	e.partitions = slices.Grow(e.partitions[:0], len(batches)) // must not be reallocated in the loop

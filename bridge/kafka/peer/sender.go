@@ -21,7 +21,7 @@ var (
 
 // slowDial is the dial duration above which queued batches are rejected even though the connection succeeded.
 // This makes the caller check whether any records were withdrawn in the meantime before it resends them.
-const slowDial = 2 * time.Second
+const slowDial = replica.MaxGap
 
 // sender sends batches to one gateway. It consists of a queue and a goroutine that owns one connection.
 type sender struct {
@@ -118,7 +118,7 @@ func (s *sender) send(ctx context.Context, conn *kafka.Conn) error {
 	defer stop()
 	idle := time.NewTimer(idleTimeout)
 	defer idle.Stop()
-	var enc encoder
+	enc := encoder{start: time.Now()}
 	for {
 		if call := s.take(conn); call != nil {
 			err := conn.Start(enc.request(call.batches), call.handleResponse)

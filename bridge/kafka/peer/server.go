@@ -92,9 +92,19 @@ func (s *Server) repair(r *replica.ReadRequest) *replica.ReadResponse {
 
 func (s *Server) produce(_ context.Context, conn *kafka.ServerConn, req kmsg.Request, respond func(kmsg.Response)) {
 	if conn.State == nil {
-		conn.State = newResults(cmp.Or(s.produceWait, ProduceWait))
+		conn.State = &produceState{results: newResults(cmp.Or(s.produceWait, ProduceWait))}
 	}
-	batches := conn.State.(*results).add(req.(*kmsg.ProduceRequest), respond)
+	state := conn.State.(*produceState)
+	request := req.(*kmsg.ProduceRequest)
+	if !state.isClosed && state.isDelayed(request) {
+		s.Logger.Info("rejected batches that were delayed on their way from a gateway", "gateway", transport.PeerName(conn.NetConn()))
+		state.isClosed = true
+		conn.Close()
+	}
+	if state.isClosed { // requests that were already read must not overtake the rejected one
+		return
+	}
+	batches := state.results.add(request, respond)
 	if len(batches) == 0 {
 		return
 	}
@@ -102,4 +112,11 @@ func (s *Server) produce(_ context.Context, conn *kafka.ServerConn, req kmsg.Req
 	if !newest {
 		s.Logger.Info("rejected late batches from a gateway's previous process", "gateway", transport.PeerName(conn.NetConn()), "batches", len(batches))
 	}
+}
+
+// produceState is the state of a connection on which a gateway produces.
+type produceState struct {
+	results *results
+	transit
+	isClosed bool
 }

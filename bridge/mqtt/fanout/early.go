@@ -66,6 +66,8 @@ type entry struct {
 	sum     uint64    // see checksum
 	message *record.Message
 	held    bool // see PublishEarly
+
+	isOvertaken bool // see repeatOvertaken
 }
 
 type entryKind byte
@@ -101,12 +103,11 @@ type earlyDelivery struct {
 	sum       uint64
 	topic     string
 	time      int64 // the timestamp of its record
-	retain    bool
-	redeliver bool // the message must be delivered again from the log
+	redeliver bool  // the message must be delivered again from the log
 }
 
 func newEarlyDelivery(m *record.Message, n, sum uint64) earlyDelivery {
-	return earlyDelivery{number: n, sum: sum, topic: m.Topic, time: m.Time.UnixMilli(), retain: m.Retain}
+	return earlyDelivery{number: n, sum: sum, topic: m.Topic, time: m.Time.UnixMilli()}
 }
 
 // newcomer is a member of the live tail that does not receive messages early yet.
@@ -291,7 +292,8 @@ func (e *earlyMessages) markUnstored(sum uint64) earlyMatch {
 }
 
 func (e *earlyMessages) matchAt(i int) earlyMatch {
-	return earlyMatch{isListed: true, wasOffered: e.entries[i].kind == entryOffered, number: e.first + uint64(i)}
+	x := &e.entries[i]
+	return earlyMatch{isListed: true, wasOffered: x.kind == entryOffered && !x.isOvertaken, number: e.first + uint64(i)}
 }
 
 // dropBefore removes the oldest entries that are no longer needed, and returns how many it removed. at is the
@@ -338,7 +340,9 @@ func (e *earlyMessages) deliveredTo(pr *partitionReader, below uint64) (all []ea
 	for i := range e.entries {
 		n := e.first + uint64(i)
 		if x := &e.entries[i]; n < below && x.kind == entryOffered && pr.wants(x.message.Topic, n) {
-			all = append(all, newEarlyDelivery(x.message, n, x.sum))
+			d := newEarlyDelivery(x.message, n, x.sum)
+			d.redeliver = x.isOvertaken
+			all = append(all, d)
 		}
 	}
 	return all
@@ -503,21 +507,38 @@ func (t *tail) dropDelivered(m *record.Message, sum uint64, early earlyMatch) {
 	}
 }
 
-// dropOvertaken cancels the offers of a QoS 0 record to readers that have received a newer message on its topic early.
-// The record is then from before they subscribed, or it is a retained one that another gateway has sent late.
-func (t *tail) dropOvertaken(m *record.Message, sum uint64, isOwn bool, early earlyMatch) {
-	at := m.Time.UnixMilli()
-	isOldState := !isOwn && t.isLate && m.Retain // dropLate handles the others
-	isNewer := func(d earlyDelivery) bool {
-		if isOldState { // the clocks may differ, but the log will have them in this order
-			return d.topic == m.Topic && d.retain && d.number >= early.number
+// repeatOvertaken is called for a retained record from another gateway. Retained messages on its topic that were delivered
+// early will follow it in the log, unless they are withdrawn. They are then delivered again, so that a subscriber's last
+// message is the retained one either way.
+func (t *tail) repeatOvertaken(m *record.Message) {
+	e := &t.p.early
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for i := range e.entries {
+		x := &e.entries[i]
+		if x.kind != entryOffered || !x.message.Retain || x.message.Topic != m.Topic {
+			continue
 		}
-		return d.topic == m.Topic && d.time >= at
+		x.isOvertaken = x.isOvertaken || t == t.p.live
+		for _, o := range t.offers {
+			if o.partitionReader == nil {
+				continue
+			}
+			if at := o.findDelivered(x.sum); at >= 0 {
+				o.delivered[at].redeliver = true
+			}
+		}
 	}
+}
+
+// dropOvertaken cancels the offers of this gateway's QoS 0 record to readers that have received a newer message on its
+// topic early. The record is then from before they subscribed.
+func (t *tail) dropOvertaken(m *record.Message, sum uint64, early earlyMatch) {
+	at := m.Time.UnixMilli()
+	isNewer := func(d earlyDelivery) bool { return d.topic == m.Topic && d.time >= at }
 	for i := range t.offers {
 		o := &t.offers[i]
-		mayPredate := isOwn && o.hurried && at <= o.subscribedAt && early.number < o.after
-		if !mayPredate && !isOldState {
+		if mayPredate := o.hurried && at <= o.subscribedAt && early.number < o.after; !mayPredate {
 			continue
 		}
 		delivered := o.delivered

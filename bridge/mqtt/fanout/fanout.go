@@ -37,6 +37,12 @@ type Refresher interface {
 	Refresh() <-chan struct{}
 }
 
+// Verifier is a Log that can fall behind its site without knowing it. *sitelog.Log implements it and documents the methods.
+type Verifier interface {
+	Verify() <-chan struct{}
+	IsVerified() bool
+}
+
 // Retained is the index of retained messages, which holds the latest one for each topic.
 type Retained interface {
 	// From returns the offset below which all retained messages of partition p are in the index. Messages at

@@ -228,7 +228,11 @@ func TestRetainedAfterOutage(t *testing.T) {
 		o.publish("retained 3")
 		o.commitRemote(true, "retained 2")
 		o.commit(true)
-		o.want(b, "overtaken by a local message", "retained 3")
+		o.want(b, "overtaken by a local message", "retained 3", "retained 2", "retained 3")
+
+		o.publish("retained 4") // it is withdrawn, so it never has a record
+		o.commitRemote(true, "retained 5")
+		o.want(b, "superseded by another gateway's message", "retained 4", "retained 5")
 	})
 }
 

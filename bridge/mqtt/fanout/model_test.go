@@ -40,6 +40,7 @@ var (
 type published struct {
 	number, partition int
 	offset            int64 // -1 before it is committed
+	readBefore        int64 // the live tail's position when it was published
 	topic             string
 	qos               byte
 	retain            bool
@@ -131,6 +132,9 @@ func (s *modelSession) Deliver(msg *record.Message, delivery Delivery) bool {
 		s.gotSinceReconnect[n]++
 		return true
 	}
+	if p.qos == 0 && s.gotSinceReconnect[n] > 0 && s.m.isOvertaken(p) {
+		return true
+	}
 	s.got[n]++
 	s.gotSinceReconnect[n]++
 	if s.gotSinceReconnect[n] > 1 || (p.qos > 0 && s.got[n] > 1) {
@@ -144,6 +148,15 @@ func (s *modelSession) Deliver(msg *record.Message, delivery Delivery) bool {
 		s.m.t.Errorf("%+v was delivered without a subscription", *p)
 	}
 	return true
+}
+
+// isOvertaken reports whether another gateway's retained message precedes p in the log, but was not read before p was
+// published. A subscriber that got p early then needs it again.
+func (m *model) isOvertaken(p *published) bool {
+	return slices.ContainsFunc(m.all, func(other *published) bool {
+		isCrossing := other.remote && other.retain && other.topic == p.topic
+		return isCrossing && p.readBefore <= other.offset && other.offset < p.offset
+	})
 }
 
 func (s *modelSession) checkOrder(p *published) {
@@ -205,6 +218,7 @@ func (m *model) publish() {
 		qos: byte(m.rng.IntN(2)), retain: m.rng.IntN(4) == 0, remote: m.rng.IntN(4) == 0}
 	p.gone = p.qos == 0 && m.rng.IntN(10) == 0
 	p.partition = int(p.topic[len(p.topic)-1]) % modelPartitions
+	p.readBefore = m.f.Positions()[partitionOf(p.partition)]
 	for _, s := range m.sessions {
 		s.mu.Lock()
 	}

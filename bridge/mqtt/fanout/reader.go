@@ -287,6 +287,7 @@ func (r *Reader) prepare(s packet.Subscription, partitions []metadata.PartitionI
 // subscription. A refresh may cost a round trip, so it is done once for all filters in a request.
 func (r *Reader) refresh(ids []metadata.PartitionID, logs []Log) {
 	var pending []<-chan struct{}
+	var verifiers []Verifier
 	for i, id := range ids {
 		log, mayLag := logs[i].(Refresher)
 		if !mayLag || r.refreshed[id] {
@@ -299,9 +300,28 @@ func (r *Reader) refresh(ids []metadata.PartitionID, logs []Log) {
 		if done := log.Refresh(); done != nil {
 			pending = append(pending, done)
 		}
+		if log, ok := log.(Verifier); ok {
+			verifiers = append(verifiers, log)
+		}
 	}
+	verifyAll(verifiers)
 	for _, done := range pending {
 		<-done
+	}
+}
+
+// verifyAll waits for an attempt to verify each log. It takes a second one if the first had begun before a freeze.
+func verifyAll(logs []Verifier) {
+	for range 2 {
+		var pending []<-chan struct{}
+		for _, log := range logs {
+			if done := log.Verify(); done != nil {
+				pending = append(pending, done)
+			}
+		}
+		for _, done := range pending {
+			<-done
+		}
 	}
 }
 

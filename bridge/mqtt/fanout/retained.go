@@ -71,7 +71,7 @@ func (s *selection) has(m *record.Message) bool {
 }
 
 // selectRetained selects the retained messages of the partition only, or of all partitions if only is nil. It
-// omits partitions that are not fully indexed yet; deliverLate is called for those later. The caller must
+// omits partitions that are not verified or not fully indexed yet; deliverLate is called for those later. The caller must
 // have called Reader.hold and must hold Fanout.mu.
 func (s *subscription) selectRetained(only *partition) *selection {
 	c := &selection{below: map[metadata.PartitionID]int64{}, others: only == nil, renewed: map[string]bool{}}
@@ -80,6 +80,10 @@ func (s *subscription) selectRetained(only *partition) *selection {
 		next := max(at.next, at.from, p.log.StartOffset()) // the log can't deliver expired records
 		switch {
 		case only != nil && p != only:
+		case !p.isVerified():
+			c.below[p.id] = 0
+			p.removeWaiter(s)
+			s.reader.f.awaitVerified(p, s)
 		case p.live.next.Load() < next:
 			c.below[p.id] = 0
 			p.removeWaiter(s)

@@ -201,8 +201,13 @@ func (t *tail) offerRecord(r *batch.Record) {
 	for _, sub := range t.matched {
 		t.addMatch(sub, m, early)
 	}
+	if m.Retain && !t.isOwn {
+		t.repeatOvertaken(m)
+	}
+	if isOwn {
+		t.dropOvertaken(m, sum, early)
+	}
 	if qos0 {
-		t.dropOvertaken(m, sum, isOwn, early)
 		t.dropDelivered(m, sum, early)
 		if t.f.superseded.has(sum) {
 			t.clearOffers()

@@ -9,8 +9,6 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/base/chans"
-	"cistern/gossip/base/incident"
 	"cistern/segstore/table"
 )
 
@@ -129,10 +127,8 @@ func (d *Durable) storedSession(key string) (s Stored, ok bool) {
 	return Stored{Client: ClientID(key), Owner: e.Owner, State: state}, true
 }
 
-const (
-	recheckDelay   = 5 * time.Second // delay before rechecking whether another gateway has handled a client that is due
-	willRetryDelay = 5 * time.Second // delay between attempts to store a will
-)
+// recheckDelay is the delay before rechecking whether another gateway has handled a client that is due.
+const recheckDelay = 5 * time.Second
 
 // schedule schedules the publication of a client's will or the expiry of its session. The client must not be
 // connected to this gateway. d.mu must be held.
@@ -153,7 +149,7 @@ func (d *Durable) scheduleAt(id string, at uint64) {
 }
 
 // handleDue publishes an offline client's will or expires its session. It acts only on the gateway of the
-// client's last connection, or on the table's leader if that gateway has died.
+// client's last connection, or on the table's leader if that gateway has died or fails to publish the will.
 func (d *Durable) handleDue(id string) {
 	d.mu.Lock()
 	delete(d.due, id)
@@ -163,10 +159,12 @@ func (d *Durable) handleDue(id string) {
 		d.mu.Unlock()
 		return
 	}
-	dead := d.isDead(e.Process)
+	isOwn := e.Process == d.process
+	isWillOverdue := d.isWillDue(e) && d.clock.now() >= e.EndedAt+e.WillDelay+ms(ReconnectGrace)
+	isAbandoned := !isOwn && (d.isDead(e.Process) || isWillOverdue)
 	switch {
-	case e.Process == d.process, dead && d.c.Table.Leads():
-	case dead || !e.Connected:
+	case isOwn, isAbandoned && d.c.Table.Leads():
+	case isAbandoned || !e.Connected:
 		d.scheduleAt(id, d.clock.now()+ms(recheckDelay))
 		fallthrough
 	default:
@@ -174,7 +172,7 @@ func (d *Durable) handleDue(id string) {
 		return
 	}
 	cl = d.setEntry(id, e)
-	if e.Connected || dead {
+	if e.Connected || isAbandoned {
 		d.adopt(&cl.entry)
 	}
 	d.handleOffline(cl)
@@ -212,100 +210,11 @@ func (d *Durable) handleOffline(cl *client) {
 		e.State = nil
 		e.Expiry = 0
 	}
-	if e.Will == nil || now < e.EndedAt+e.WillDelay {
-		d.change(cl)
-		d.schedule(cl.id, e)
-		d.mu.Unlock()
+	if d.isWillDue(e) {
+		d.claimWill(cl) // unlocks d.mu
 		return
-	}
-	cl.publishing = e.version
-	old := *e
-	d.mu.Unlock()
-	will := decodeWill(old.Will)
-	if will == nil {
-		d.published(cl, &old, nil)
-		return
-	}
-	d.server.PublishWill(ClientID(cl.id), old.Owner, will, func(err error) { go d.published(cl, &old, err) }) // in a goroutine because it locks d.mu
-}
-
-// published is called with the result of storing an entry's will. Until it removes the will from the entry,
-// another gateway will publish the will if this one dies.
-func (d *Durable) published(cl *client, old *entry, err error) {
-	d.mu.Lock()
-	if d.clients[cl.id] != cl || cl.conn != nil || cl.entry.version != old.version { // the client has reconnected
-		d.mu.Unlock()
-		if err != nil {
-			d.publishOldWill(context.Background(), cl.id, old)
-		}
-		return
-	}
-	defer d.mu.Unlock()
-	cl.publishing = version{}
-	if err == nil {
-		cl.entry.Will = nil
 	}
 	d.change(cl)
-	d.schedule(cl.id, &cl.entry)
-	if err != nil {
-		d.scheduleAt(cl.id, d.clock.now()+ms(willRetryDelay))
-	}
-}
-
-// publishOldWill publishes the will of a previous connection even though the client has reconnected. It returns
-// once the will is stored, or after diskTimeout. It keeps retrying in the background until this process stops
-// or the client has a newer will of this kind. A retained will is tried only once, since it could overwrite a
-// retained message that the client publishes now.
-func (d *Durable) publishOldWill(ctx context.Context, id string, e *entry) {
-	will := decodeWill(e.Will)
-	if will == nil {
-		return
-	}
-	d.mu.Lock()
-	if !will.Message.Retain && (d.oldWills[id] != nil || len(d.oldWills) < maxUnwritten) {
-		d.oldWills[id] = will
-	}
+	d.schedule(cl.id, e)
 	d.mu.Unlock()
-	stored := make(chan struct{})
-	var try func()
-	try = func() {
-		d.server.PublishWill(ClientID(id), e.Owner, will, func(err error) {
-			if err == nil {
-				close(stored)
-				go d.dropOldWill(id, will) // in a goroutine because it locks d.mu
-				return
-			}
-			time.AfterFunc(willRetryDelay, func() {
-				if d.shouldRetryWill(id, will) {
-					try()
-				}
-			})
-		})
-	}
-	try()
-	ctx, cancel := context.WithTimeout(ctx, d.c.Table.Timeout(diskTimeout))
-	defer cancel()
-	_ = chans.Await(ctx, stored)
-}
-
-// shouldRetryWill reports whether publishOldWill should keep retrying a will. If not, the will is counted as lost.
-func (d *Durable) shouldRetryWill(id string, w *Will) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.oldWills[id] == w {
-		return true
-	}
-	d.lostWills++
-	if n := d.lostWills; n&(n-1) == 0 { // log only at powers of two, since there may be many
-		d.c.Logger.Warn("mqtt: lost wills of previous connections because they could not be stored", incident.StateLost.Attr(), "client", ClientID(id), "lost", n)
-	}
-	return false
-}
-
-func (d *Durable) dropOldWill(id string, w *Will) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.oldWills[id] == w {
-		delete(d.oldWills, id)
-	}
 }

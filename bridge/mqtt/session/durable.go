@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"strings"
 	"sync"
@@ -38,7 +39,7 @@ type Config struct {
 // Server is the MQTT server whose sessions a Durable stores.
 type Server interface {
 	// PublishWill implements [Publish].
-	PublishWill(client string, o Owner, w *Will, done func(error))
+	PublishWill(ctx context.Context, client string, o Owner, w *Will, done func(error))
 	// LivePositions returns the positions of the live tails. Idle clients have received all records below them;
 	// see Client.Idle.
 	LivePositions() map[metadata.PartitionID]int64
@@ -61,6 +62,8 @@ type Durable struct {
 	ready   chan struct{} // closed when the table has caught up, or after readyTimeout
 	work    chan struct{} // signaled when there is something to write
 
+	isStandalone bool // clients have no other gateway to connect to
+
 	mu            sync.Mutex
 	clock         clock
 	clients       map[string]*client  // by session key
@@ -71,9 +74,8 @@ type Durable struct {
 	failure       error               // the first error since stalledAt, or nil
 	due           map[string]uint64   // when each offline client's will is due or its session expires, by session key
 	nextDue       uint64              // no later than the earliest time in due
-	oldWills      map[string]*Will    // wills that publishOldWill has not stored yet, by session key; at most maxUnwritten
-	lostWills     int
-	expired       int // number of sessions that have expired
+	willsStoredAt map[string]uint64   // when this gateway published each client's will, by session key; see willMemory
+	expired       int                 // number of sessions that have expired
 	lastRejection rejection
 	limit         quota.Limit // limits Config.Table
 
@@ -105,18 +107,17 @@ type client struct {
 
 	saving sync.Mutex // held by Save while it fetches and sets the state; acquired before Durable.mu
 
-	successor  *entry      // a newer entry from another gateway, which supersedes the local connection; usually nil
-	handover   chan *entry // receives the session handed over by the previous gateway; nil if none is expected
-	takenOver  bool        // a new connection to this gateway has taken over from the last one
-	wasRemote  bool        // the client was connected to another gateway, which may still write its old entry
-	publishing version     // version of the entry whose will is being published
+	successor    *entry        // a newer entry from another gateway, which supersedes the local connection; usually nil
+	handover     chan *entry   // receives the session handed over by the previous gateway; nil if none is expected
+	takenOver    bool          // a new connection to this gateway has taken over from the last one
+	wasRemote    bool          // the client was connected to another gateway, which may still write its old entry
+	heardAt      time.Time     // see End
+	will         *willProgress // usually nil
+	isUnwritable bool          // the table had no space for the last change
 }
 
-// isPublishing reports whether the client's will is being published.
-func (cl *client) isPublishing() bool { return cl.publishing == cl.entry.version }
-
-// isActive reports whether the client is connected to this gateway or its will is being published.
-func (cl *client) isActive() bool { return cl.conn != nil || cl.isPublishing() }
+// isActive reports whether the client is connected to this gateway or its will is under way.
+func (cl *client) isActive() bool { return cl.conn != nil || cl.hasWillUnderWay() }
 
 // isAdoptedBy reports whether e was written because the other gateways declared this one dead, as opposed to
 // the client having made a newer connection to another gateway.
@@ -125,11 +126,14 @@ func (cl *client) isAdoptedBy(e *entry) bool { return !e.Connected && e.Adopted 
 // New returns a Durable. It is usable only while Run is running.
 func New(c Config) *Durable {
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
-	if c.Alive == nil {
+	isStandalone := c.Alive == nil
+	if isStandalone {
 		c.Alive = func(string) bool { return false }
 	}
 	s := &Durable{c: c, process: rand.Uint32(), ready: make(chan struct{}), work: make(chan struct{}, 1),
-		clock: clock{start: time.Now()}, clients: map[string]*client{}, processes: map[uint32]*process{}, due: map[string]uint64{}, oldWills: map[string]*Will{}}
+		clock: clock{start: time.Now()}, clients: map[string]*client{}, processes: map[uint32]*process{}, due: map[string]uint64{}}
+	s.isStandalone = isStandalone
+	s.willsStoredAt = map[string]uint64{}
 	s.newOwners = map[string]idOwner{}
 	s.ownerWork = make(chan struct{}, 1)
 	s.limit = newLimit("sessions", TableBytes, c.Report)
@@ -170,9 +174,6 @@ func (d *Durable) Run(ctx context.Context) error {
 	d.flush()
 	stop()
 	others.Wait()
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	clear(d.oldWills)
 	return nil
 }
 
@@ -196,6 +197,7 @@ func (d *Durable) tick() {
 			}
 		}
 	}
+	maps.DeleteFunc(d.willsStoredAt, func(_ string, at uint64) bool { return now >= at+ms(willMemory) })
 	for _, cl := range d.clients {
 		flushed := cl.written == cl.changes
 		if !cl.isActive() && flushed && now >= cl.entry.EndedAt+ms(clientLinger) {
@@ -205,6 +207,7 @@ func (d *Durable) tick() {
 	d.mu.Unlock()
 	for _, id := range ids {
 		d.handleDue(id)
+		d.publishIfClaimed(id)
 	}
 }
 
@@ -225,9 +228,12 @@ func (d *Durable) release(cl *client) {
 func (d *Durable) handleChange(key string) {
 	if strings.HasPrefix(key, processKeyPrefix) {
 		d.loadProcess(key)
-	} else if conn := d.reconcile(key); conn != nil {
+		return
+	}
+	if conn := d.reconcile(key); conn != nil {
 		conn.TakenOver()
 	}
+	d.publishIfClaimed(key)
 }
 
 // reconcile reconciles a client's entry in the table with this gateway's. If the local connection must be
@@ -243,12 +249,21 @@ func (d *Durable) reconcile(id string) (toClose *Client) {
 	}
 	switch {
 	case !ok:
+		if cl != nil && cl.isClaimingWill() && cl.written == cl.changes { // the claim has lost, and the winner is gone too
+			cl.will = nil
+		}
 		delete(d.due, id)
 		return nil
 	case cl != nil && !cl.entry.isReplacedBy(e):
 		return nil
+	case cl != nil && cl.isPublishingWill(): // a handover lets the client publish, so it has to wait for the result
+		cl.will.cancel()
+		return nil
 	}
 	d.clock.observe(max(e.opened, e.EndedAt))
+	if d.disconnectIfOvertaken(id, e) {
+		return nil
+	}
 	if cl != nil && e.isClaim() && cl.entry.Process == d.process {
 		d.handOver(cl, e, cl.entry.State)
 		return nil
@@ -279,7 +294,7 @@ func (d *Durable) reconcileConnected(cl *client, e *entry) (toClose *Client) {
 		}
 		return nil
 	case cl.isAdoptedBy(e) && cl.entry.Will == nil: // the client can stay connected
-		cl.entry.opened = max(e.opened+1, d.clock.now())
+		cl.entry.opened = e.opened + 1 // no more, or it could replace a later connection to another gateway
 		d.change(cl)
 		return nil
 	}

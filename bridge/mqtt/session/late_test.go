@@ -3,7 +3,6 @@ package session
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -197,13 +196,14 @@ func TestTableBytes(t *testing.T) {
 	}
 }
 
-// Clients connect to a gateway that is disconnected from the site. When it rejoins, the other gateways
+// Clients start sessions on a gateway that is disconnected from the site. When it rejoins, the other gateways
 // receive their sessions.
 func TestSessionsAreWrittenAfterReconnect(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		st := s.stores[0]
 		st.cut()
 		first, second := s.device("first", 3600), s.device("second", 3600)
+		first.CleanStart, second.CleanStart = true, true
 		first.connect(st)
 		time.Sleep(time.Minute)
 		began := time.Now()
@@ -220,41 +220,9 @@ func TestSessionsAreWrittenAfterReconnect(t *testing.T) {
 		if p := st.Problem(); p != "" {
 			t.Errorf("the problem is still %q", p)
 		}
+		first.CleanStart, second.CleanStart = false, false
 		if first.connect(s.stores[1]) == nil || second.connect(s.stores[2]) == nil {
 			t.Error("a session was lost")
-		}
-	})
-}
-
-// A device reconnects repeatedly while wills cannot be stored. Only the will of its most recent previous
-// connection is retried, and the retries stop when the gateway does.
-func TestOnlyLastWillIsRetried(t *testing.T) {
-	inGateway(t, 0, func(t *testing.T, s *site) {
-		st := s.stores[0]
-		s.setError(errStore)
-		d := s.device("d", 0)
-		reconnect := func() {
-			for i := range 10 {
-				d.withWill(fmt.Sprint(i), 0).connect(st)
-				d.leave(End{Will: true})
-				time.Sleep(7 * time.Second)
-			}
-		}
-		reconnect()
-		s.setError(nil)
-		time.Sleep(time.Minute)
-		s.mu.Lock()
-		slices.Sort(s.wills)
-		s.mu.Unlock()
-		s.wantWills("8", "9")
-		s.setError(errStore)
-		reconnect()
-		st.end()
-		time.Sleep(time.Minute)
-		before := s.attempts.Load()
-		time.Sleep(time.Minute)
-		if n := s.attempts.Load() - before; n > 0 {
-			t.Errorf("%d attempts after shutdown, want 0", n)
 		}
 	})
 }

@@ -126,7 +126,7 @@ func (m *Memory) Close(id string, e End) {
 
 func (m *Memory) publish(c *Client) {
 	if m.Publish != nil {
-		m.Publish(ClientID(c.Key), c.Owner, c.Will, func(error) {})
+		m.Publish(context.Background(), ClientID(c.Key), c.Owner, c.Will, func(error) {})
 	}
 }
 

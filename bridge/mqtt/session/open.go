@@ -3,6 +3,7 @@ package session
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -12,22 +13,31 @@ import (
 )
 
 const (
-	diskTimeout     = 3 * time.Second       // how long to wait for a new session to reach the disk
-	handoverTimeout = time.Second           // how long to wait for the previous gateway to hand over the session
-	catchUpInterval = 50 * time.Millisecond // how often to check whether the local table has caught up
-	clientLinger    = 10 * time.Second      // how long a gateway keeps a session in memory after its client disconnects
-	tombstoneTTL    = 10 * time.Minute      // how long an ended session's entry is kept if another gateway may still write a stale one
+	diskTimeout      = 3 * time.Second        // how long to wait for a new session to reach the disk
+	currentTimeout   = 5 * time.Second        // how long to wait for the other gateways to confirm a session
+	ownClientTimeout = 250 * time.Millisecond // the same for a client that was connected here within reconnectTime
+	reconnectTime    = 2 * time.Second        // too short to have settled at another gateway and left it again
+	handoverTimeout  = time.Second            // how long to wait for the previous gateway to hand over the session
+	catchUpInterval  = 50 * time.Millisecond  // how often to check whether the local table has caught up
+	clientLinger     = 10 * time.Second       // how long a gateway keeps a session in memory after its client disconnects
+	tombstoneTTL     = 10 * time.Minute       // how long an ended session's entry is kept if another gateway may still write a stale one
 )
+
+// ErrUnavailable is returned by Open if another gateway may have a newer version of the client's session.
+var ErrUnavailable = errors.New("this gateway is cut off from its site, or behind it")
 
 // Open implements Store.
 func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 	if err := chans.Await(ctx, d.ready); err != nil {
 		return nil, err
 	}
-	if err := d.awaitTakeover(ctx, c); err != nil {
+	if err := d.awaitOtherGateway(ctx, c); err != nil {
 		return nil, err
 	}
-	newest := d.newest(ctx, c)
+	newest, err := d.newest(ctx, c)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrUnavailable, err)
+	}
 	d.mu.Lock()
 	old := d.find(c.Key)
 	if newest != nil && (old == nil || old.isOlder(newest.version)) {
@@ -85,15 +95,16 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 	return nil, nil
 }
 
-// awaitTakeover waits while a connection to another gateway is entitled to keep the client ID; see
-// TakeoverDelay.
-func (d *Durable) awaitTakeover(ctx context.Context, c *Client) error {
-	for range TakeoverDelay / catchUpInterval {
+// awaitOtherGateway waits briefly while another gateway publishes the client's will, or while a connection to one is
+// entitled to keep the client ID; see TakeoverDelay.
+func (d *Durable) awaitOtherGateway(ctx context.Context, c *Client) error {
+	for range d.Timeout(max(TakeoverDelay, handoverTimeout)) / catchUpInterval {
 		d.mu.Lock()
 		e := d.find(c.Key)
-		reserved := d.isConnectedElsewhere(e) && e.TookOver && d.clock.now() < e.opened+ms(TakeoverDelay)
+		isElsewhere := e != nil && e.Process != d.process && !d.isDead(e.Process)
+		mustWait := isElsewhere && (d.isWillDue(e) || d.keepsID(e))
 		d.mu.Unlock()
-		if !reserved {
+		if !mustWait {
 			break
 		}
 		if err := retry.Sleep(ctx, catchUpInterval); err != nil {
@@ -103,17 +114,55 @@ func (d *Durable) awaitTakeover(ctx context.Context, c *Client) error {
 	return nil
 }
 
-// newest returns the last entry that another gateway saved for a client that is resuming its session, or nil.
+// keepsID reports whether an entry's connection has only just taken over. d.mu must be held.
+func (d *Durable) keepsID(e *entry) bool {
+	return e.Connected && e.TookOver && d.clock.now() < e.opened+ms(TakeoverDelay)
+}
+
+// newest returns the last entry that any gateway saved for a client that is resuming its session, or nil.
 // The client may have seen the entry's effects before this gateway knows that it has been acknowledged.
-func (d *Durable) newest(ctx context.Context, c *Client) *entry {
+func (d *Durable) newest(ctx context.Context, c *Client) (*entry, error) {
 	if c.CleanStart {
+		return nil, nil
+	}
+	// Some MQTT 5 libraries never set Clean Start, although their clients have no session.
+	value, _ := d.c.Table.Newest(c.Key)
+	e, _ := decodeEntry(value)
+	wantsSession := c.Expiry > 0 && !c.OnlyResumes
+	hasSession := e != nil && e.State != nil
+	if d.isStandalone || (!wantsSession && !hasSession) {
+		return e, nil
+	}
+
+	if err := d.awaitCurrent(ctx, c.Key); err != nil {
+		return nil, err
+	}
+	value, err := d.c.Table.Newest(c.Key)
+	e, _ = decodeEntry(value)
+	return e, err
+}
+
+// awaitCurrent waits until this gateway has the latest version of a session. It has that even while it is cut off if the
+// client was here a moment ago, so its own devices can reconnect.
+func (d *Durable) awaitCurrent(ctx context.Context, key string) error {
+	d.mu.Lock()
+	cl := d.clients[key]
+	wasJustHere := cl != nil && cl.entry.Process == d.process && time.Since(cl.heardAt) < reconnectTime
+	d.mu.Unlock()
+	timeout := d.c.Table.Timeout(currentTimeout)
+	if wasJustHere {
+		timeout = ownClientTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	err := d.c.Table.Create(ctx) // the site may have created it without this gateway
+	if err == nil {
+		err = d.c.Table.AwaitCurrent(ctx)
+	}
+	if wasJustHere {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, d.c.Table.Timeout(diskTimeout))
-	defer cancel()
-	d.c.Table.AwaitInSync(ctx)
-	e, _ := decodeEntry(d.c.Table.Newest(c.Key))
-	return e
+	return err
 }
 
 // hasUnsavedSubscriptions reports whether a client has subscriptions that exist only in this gateway's
@@ -147,7 +196,7 @@ func (d *Durable) mustPublishWill(c *Client, old *entry, state []byte) bool {
 		return false
 	}
 	cl := d.clients[c.Key]
-	if cl != nil && cl.isPublishing() {
+	if cl != nil && cl.isPublishingWill() {
 		return false
 	}
 	takenOver := d.isConnectedElsewhere(old) || (cl != nil && cl.takenOver)
@@ -155,7 +204,7 @@ func (d *Durable) mustPublishWill(c *Client, old *entry, state []byte) bool {
 	if takenOver && endsSession {
 		return true
 	}
-	return !old.Connected && d.clock.now() >= old.EndedAt+old.WillDelay
+	return d.isWillDue(old)
 }
 
 // validSession returns an entry's session, or nil if it has none or the session has expired. d.mu must be held.
@@ -320,6 +369,7 @@ func (d *Durable) Close(id string, end End) {
 	}
 	cl.conn = nil
 	cl.takenOver = end.TakenOver
+	cl.heardAt = end.HeardAt
 	if cl.entry.Expiry == 0 { // the session may have been evicted
 		end.Expiry = 0
 	}
@@ -339,9 +389,10 @@ func (d *Durable) Close(id string, end End) {
 		return
 	}
 	e := &cl.entry
-	if cl.successor != nil { // the will was published
+	if cl.successor != nil { // another gateway has adopted the client, which now has to reconnect
 		e.opened = cl.successor.opened + 1
-		e.Will = nil
+		end.Will = end.Will && cl.successor.Will != nil // unless that one has published it
+		end.Stopped = true
 		cl.successor = nil
 	}
 	e.Connected = false

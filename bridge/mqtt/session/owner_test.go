@@ -222,6 +222,7 @@ func TestOneClientIDAtTwoGateways(t *testing.T) {
 		for i, user := range []string{"adam", "eve"} {
 			d := s.device(Key("valve", user), 3600)
 			d.User = user
+			d.CleanStart = true // a gateway that is cut off resumes no sessions
 			d.connect(s.stores[i])
 			subscribing.Go(func() { d.subscribe(user + "/set") })
 			devices = append(devices, d)

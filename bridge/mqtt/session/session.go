@@ -185,17 +185,20 @@ type End struct {
 	Expiry uint32 // as in Client; an MQTT 5 client may change it in its DISCONNECT
 	Will   bool   // the will must be published
 
-	// Stopped means that this gateway is shutting down. TakenOver means that the client has made a new
+	// Stopped means that this gateway is shutting down, or wants the client to reconnect. TakenOver means that the client has made a new
 	// connection to this gateway. In both cases the will is published only if the client does not reconnect,
 	// or if its new connection ends the session. (A will that is waiting out its delay is discarded when the
 	// client connects, even with CleanStart; see MQTT-3.1.2-8.)
 	Stopped, TakenOver bool
+
+	HeardAt time.Time // when the client last sent something; zero if that may have arrived late
 }
 
 // Publish stores a client's will as a record, without blocking. done is called once the record is on disk, or
 // with an error, after which the caller must retry. Records from one caller are stored in order. client is
-// the client ID, not the session key.
-type Publish func(client string, o Owner, w *Will, done func(error))
+// the client ID, not the session key. ctx is canceled when the client has connected again; a will that is still
+// waiting may then be withdrawn.
+type Publish func(ctx context.Context, client string, o Owner, w *Will, done func(error))
 
 // Store holds the sessions of a site.
 type Store interface {
@@ -209,8 +212,8 @@ type Store interface {
 	// gateway dies.
 	//
 	// Before calling Open, the caller must close all of the client's connections to this gateway and call
-	// Close for each. Open returns an [*OwnerError] if the client may not use the session, or the error of
-	// ctx.
+	// Close for each. Open returns an [*OwnerError] if the client may not use the session,
+	// [ErrUnavailable], or the error of ctx.
 	Open(ctx context.Context, c *Client) (*State, error)
 
 	// Save replaces a connected client's session, and returns once it is on disk. If this gateway crashes,

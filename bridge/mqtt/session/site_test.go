@@ -89,7 +89,7 @@ func (st *store) start() {
 	}
 }
 
-func (st *store) PublishWill(client string, o Owner, w *Will, done func(error)) {
+func (st *store) PublishWill(_ context.Context, client string, o Owner, w *Will, done func(error)) {
 	st.site.publish(client, o, w, done)
 }
 

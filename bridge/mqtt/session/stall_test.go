@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"time"
 )
 
 // A gateway can't reach the table. Save fails, and Problem names the client within seconds.
@@ -19,7 +20,7 @@ func TestUnsavedSessionIsNamed(t *testing.T) {
 		if err := st.Save(ctx, d.Key, d.session); err == nil || !strings.Contains(st.Problem(), "valve") {
 			t.Errorf("got error %v and problem %q, want an error and the client ID", err, st.Problem())
 		}
-		d.leave(End{})
+		d.leave(End{HeardAt: time.Now()})
 		if found := d.connect(st); found == nil || !found.Unsaved {
 			t.Errorf("got %+v, want a session with IsUnsaved", found)
 		}

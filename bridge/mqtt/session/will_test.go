@@ -3,6 +3,7 @@ package session
 import (
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -13,6 +14,7 @@ func TestWill(t *testing.T) {
 		a := s.device("a", 3600).withWill("a", 0)
 		a.connect(s.stores[0])
 		a.leave(End{Will: true})
+		synctest.Sleep(100 * time.Millisecond)
 		s.wantWills("a")
 
 		b := s.device("b", 3600).withWill("b", 60)
@@ -120,20 +122,19 @@ func TestStandaloneGateway(t *testing.T) {
 
 var errStore = errors.New("the disk is full")
 
-// A will that cannot be stored at first is published later, even if the table has no space for it or the
-// failure is reported after the client has reconnected. In the latter case a retained will is discarded,
-// since it could overwrite the client's new message.
+// A will that cannot be stored at first is published later, even if the table has no space for it. It is discarded if
+// the client has reconnected, since it would follow the client's new messages.
 func TestWillIsRetried(t *testing.T) {
 	for name, tc := range map[string]struct {
-		gateways                int
-		full, returns, retained bool
-		delay                   time.Duration
-		want                    []string
+		gateways      int
+		full, returns bool
+		delay         time.Duration
+		want          []string
 	}{
-		"in a site":     {gateways: 3, want: []string{"first"}},
-		"without space": {gateways: 1, full: true, want: []string{"first"}},
-		"late failure":  {gateways: 1, returns: true, delay: 2 * time.Second, want: []string{"first"}},
-		"retained":      {gateways: 1, returns: true, retained: true},
+		"in a site":      {gateways: 3, want: []string{"first"}},
+		"without space":  {gateways: 1, full: true, want: []string{"first"}},
+		"client is back": {gateways: 1, returns: true},
+		"late failure":   {gateways: 1, returns: true, delay: 2 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inGateways(t, tc.gateways, 16<<10, func(t *testing.T, s *site) {
@@ -141,7 +142,7 @@ func TestWillIsRetried(t *testing.T) {
 					s.stores[0].fill(t)
 				}
 				d := s.device("d", 0).withWill("first", 0)
-				d.Will.Message.Retain, s.delay = tc.retained, tc.delay
+				s.delay = tc.delay
 				d.connect(s.stores[0])
 				s.setError(errStore)
 				d.leave(End{Will: true})

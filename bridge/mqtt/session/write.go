@@ -35,6 +35,7 @@ func (d *Durable) change(cl *client) {
 func (d *Durable) put(cl *client) {
 	cl.changes++
 	cl.err = nil
+	cl.isUnwritable = false
 	d.queue(cl)
 }
 
@@ -153,11 +154,20 @@ func (d *Durable) takeDirty() (clients []*client, numbers []int, changes []table
 // skipWrite completes a change without writing it, for a client that does not fit in the table. d.mu must be
 // held.
 func (d *Durable) skipWrite(cl *client, err error) {
-	d.lastRejection.record(cl.id, err)
+	d.noteRejection(cl, err)
 	if cl.conn == nil {
 		err = nil // no caller is waiting for it
 	}
 	cl.finish(cl.changes, err)
+}
+
+// noteRejection handles the result of a client's last change, if the table had no space for it. d.mu must be held.
+func (d *Durable) noteRejection(cl *client, err error) {
+	d.lastRejection.record(cl.id, err)
+	if IsNoSpace(err) && cl.isClaimingWill() { // a full table must not hold wills back
+		cl.isUnwritable = true
+		d.scheduleAt(cl.id, 0)
+	}
 }
 
 // handleWritten handles the results of a write.
@@ -178,7 +188,7 @@ func (d *Durable) handleWritten(clients []*client, numbers []int, changes []tabl
 // handleResult handles the result of writing one change. d.mu must be held.
 func (d *Durable) handleResult(cl *client, number int, err error) {
 	if cl.changes == number {
-		d.lastRejection.record(cl.id, err)
+		d.noteRejection(cl, err)
 	}
 	if err != nil && !(IsNoSpace(err) && cl.conn != nil) {
 		d.failed = append(d.failed, cl)

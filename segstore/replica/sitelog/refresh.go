@@ -145,15 +145,20 @@ func (l *Log) refreshFrom(ctx context.Context, n metadata.NodeID) bool {
 	l.HighWatermark() // picks up the local high watermark, which may have moved in the meantime
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	delete(l.avoided, n)
 	l.remoteEnd = resp.Partitions[0].End.Offset
-	if hw := resp.Partitions[0].HighWatermark; hw > l.hw {
-		l.noteRemoteCommit(&resp.Partitions[0])
-		l.hw = hw
+	l.advance(n, &resp.Partitions[0])
+	return true
+}
+
+// advance raises the high watermark to the one in the response of gateway n. l.mu must be held.
+func (l *Log) advance(n metadata.NodeID, result *replica.ReadResult) {
+	delete(l.avoided, n)
+	if result.HighWatermark > l.hw {
+		l.noteRemoteCommit(result)
+		l.hw = result.HighWatermark
 		l.useLocal = false // Read fetches the difference remotely until the local replica catches up
 		l.notify()
 	}
-	return true
 }
 
 const (
@@ -166,21 +171,23 @@ const (
 
 // Verify is like [Log.Refresh] but does not trust this gateway's metadata. A gateway that was frozen or
 // partitioned believes for a while that its replicas are still in sync, and they catch up one at a time.
-// Verify therefore gets the high watermark from any other in-sync replica.
+// Verify therefore asks the other replicas; see [replica.Manager.ReadIndex].
 //
-// It returns nil if this was already attempted within the last verifyTTL. Otherwise it returns a channel
-// that is closed within verifyTimeout, after which the caller should call Verify again.
+// It returns nil if this was already attempted within the last verifyTTL, and since the last lapse. Otherwise it returns
+// a channel that is closed within verifyTimeout, after which the caller should call Verify again.
 func (l *Log) Verify() <-chan struct{} {
-	self, _ := l.cfg.Replicas.Self()
-	state := l.cfg.Replicas.Image().Partition(l.id)
-	if state == nil || !slices.ContainsFunc(state.ISR, func(n metadata.NodeID) bool { return n != self }) {
+	if l.isOnlyReplica() {
 		return nil
 	}
+	lapse, _ := l.cfg.Replicas.LastLapse()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	age := time.Since(l.verifiedAt)
+	if l.verifiedAt.Before(lapse) {
+		age = verifyTTL
+	}
 	if age >= verifyTTL/2 && l.verifying == nil { // renew early, so that a steady flow of messages never has to wait
-		l.startVerifying(slices.DeleteFunc(slices.Clone(state.ISR), func(n metadata.NodeID) bool { return n == self }))
+		l.startVerifying()
 	}
 	if age < verifyTTL {
 		return nil
@@ -188,16 +195,38 @@ func (l *Log) Verify() <-chan struct{} {
 	return l.verifying
 }
 
+// IsVerified reports whether the last attempt of [Log.Verify] succeeded, and there was no lapse since. If not, the site
+// may have acknowledged records that this gateway knows nothing of.
+func (l *Log) IsVerified() bool {
+	if l.isOnlyReplica() {
+		return true
+	}
+	lapse, _ := l.cfg.Replicas.LastLapse()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.isVerified && !l.verifiedAt.Before(lapse)
+}
+
+// isOnlyReplica reports whether no other gateway is in sync, so that none can have taken over from this one.
+func (l *Log) isOnlyReplica() bool {
+	self, _ := l.cfg.Replicas.Self()
+	state := l.cfg.Replicas.Image().Partition(l.id)
+	return state == nil || slices.Equal(state.ISR, []metadata.NodeID{self})
+}
+
 // startVerifying sends the requests for Verify, unless the gateway is stopping. l.mu must be held.
-func (l *Log) startVerifying(sources []metadata.NodeID) {
+func (l *Log) startVerifying() {
 	began := time.Now() // the process may freeze again before the response arrives
 	done := make(chan struct{})
 	running := l.cfg.Replicas.Go(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, verifyTimeout)
 		defer cancel()
-		l.refreshFromAny(ctx, sources)
+		index, err := l.cfg.Replicas.ReadIndex(ctx, l.id)
+		l.HighWatermark() // picks up the local high watermark, which may have moved in the meantime
 		l.mu.Lock()
 		defer l.mu.Unlock()
+		l.advance(index.BestFrom, &index.Best)
+		l.isVerified = err == nil
 		l.verifiedAt = began
 		l.verifying = nil
 		close(done)

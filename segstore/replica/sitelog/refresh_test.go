@@ -92,7 +92,7 @@ func TestVerify(t *testing.T) {
 			t.Errorf("high watermark %d, want %d and no further request", got, site.next)
 		}
 
-		site.hanging.Store(int64(leader))
+		site.CutSilently(site.Gateways[leader-1])
 		time.Sleep(verifyTTL)
 		began := time.Now()
 		<-log.Verify()
@@ -100,6 +100,39 @@ func TestVerify(t *testing.T) {
 			t.Errorf("waited %s for an unresponsive gateway, want %s and no further wait", waited, verifyTimeout)
 		}
 	})
+}
+
+// A gateway is cut off, and the others go on without it. Its own metadata still says that it leads, or is in sync.
+func TestVerifyAfterCut(t *testing.T) {
+	for _, isLeader := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			site, p := newSite(t, 3, 1, 3)
+			site.produce(p, 1)
+			stale, other := site.state(p).Leader, site.state(p).Leader%3+1
+			if !isLeader {
+				stale, other = other, stale
+			}
+			log := site.open(stale, p)
+			verify := func() bool {
+				time.Sleep(verifyTTL)
+				<-log.Verify()
+				return log.IsVerified()
+			}
+			if !verify() {
+				t.Errorf("leader=%t: not verified before the cut", isLeader)
+			}
+			site.Cut(site.Gateways[stale-1])
+			site.Decide()
+			site.produceAt(other, p, 1)
+			if verify() {
+				t.Errorf("leader=%t: verified during the cut", isLeader)
+			}
+			site.Reconnect(site.Gateways[stale-1])
+			if isVerified, hw := verify(), log.HighWatermark(); !isVerified || hw != site.next {
+				t.Errorf("leader=%t: after the cut, verified=%t with high watermark %d, want true and %d", isLeader, isVerified, hw, site.next)
+			}
+		})
+	}
 }
 
 // The leader fails right after acknowledging a record, so the follower that responds does not know that the

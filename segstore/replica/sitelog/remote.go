@@ -40,6 +40,8 @@ type Replicas interface {
 	ReadCommitted(log *segstore.Log, offset int64, buf []byte, maxSize int) ([]byte, error)
 	LastLate(p metadata.PartitionID) replica.OffsetRange
 	IsThawing() bool
+	LastLapse() (noticedAt time.Time, isRecent bool)
+	ReadIndex(context.Context, metadata.PartitionID) (replica.ReadIndex, error)
 	SetReaders(replica.Readers)
 	Go(func(context.Context)) bool
 }

@@ -1,0 +1,158 @@
+package session
+
+import (
+	"cistern/gossip/base/await"
+	"errors"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// A gateway is cut off, and its device's connection times out there. What becomes of the will depends on the device.
+func TestWillAtCutOffGateway(t *testing.T) {
+	for name, test := range map[string]struct {
+		cut      time.Duration
+		hasMoved bool
+		want     []string
+	}{
+		"it moves in a short cut": {5 * time.Second, true, nil},
+		"it moves in a long cut":  {time.Hour, true, nil},
+		"it dies in a short cut":  {5 * time.Second, false, []string{"offline"}},
+		"it dies in a long cut":   {time.Hour, false, []string{"offline"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inSite(t, func(t *testing.T, s *site) {
+				st := s.stores[0]
+				d := s.device("press", 86400).withWill("offline", 0)
+				d.connect(st)
+				old := d.conn
+				st.cut()
+				if test.hasMoved {
+					d.connect(s.stores[1])
+				}
+				old.end(End{Will: true})
+				time.Sleep(test.cut)
+				st.heal()
+				time.Sleep(time.Minute)
+				s.wantWills(test.want...)
+				if test.hasMoved && d.conn.hasEnded() {
+					t.Error("the device was disconnected from its new gateway")
+				}
+			})
+		})
+	}
+}
+
+// A gateway that has only lost the link to the others is not declared dead, but can't store its client's will either.
+func TestSitePublishesOverdueWill(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		d := s.device("press", 3600).withWill("offline", 5)
+		d.connect(s.stores[0])
+		st := s.stores[0]
+		if st.gateway.Table.Leads() {
+			st = s.stores[1]
+			d.connect(st)
+		}
+		d.leave(End{Will: true})
+		time.Sleep(time.Second)
+		s.CutSilently(st.gateway)
+		time.Sleep(time.Minute)
+		s.wantWills("offline")
+		s.Reconnect(st.gateway)
+		time.Sleep(time.Minute)
+		s.wantWills("offline")
+	})
+}
+
+// A device that connects to another gateway is admitted only when its will is stored, so what it says then comes last.
+func TestConnectWaitsForWill(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		d := s.device("press", 3600).withWill("offline", 0)
+		d.connect(s.stores[0])
+		s.delay = 500 * time.Millisecond
+		d.leave(End{Will: true})
+		began := time.Now()
+		synctest.Sleep(100 * time.Millisecond)
+		d.connect(s.stores[1])
+		if took := time.Since(began); took < s.delay {
+			t.Errorf("the device was admitted after %v, but its will takes %v", took, s.delay)
+		}
+		time.Sleep(time.Minute)
+		s.wantWills("offline")
+	})
+}
+
+// A device connects to a gateway that can't tell the site yet, and the will of its previous connection is published. The device
+// has to connect again, or its last word would be the will.
+func TestDeviceReconnectsAfterLateWill(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		s.device("first", 3600).connect(s.stores[0]) // creates the table
+		i := slices.IndexFunc(s.stores, func(st *store) bool { return st.gateway.Table.Leads() })
+		leader, late := s.stores[i], s.stores[(i+1)%3]
+		d := s.device("press", 0).withWill("offline", 0)
+		d.CleanStart = true
+		late.cut()
+		d.connect(leader)
+		old := d.conn
+		time.Sleep(time.Second)
+		d.connect(late)
+		time.Sleep(time.Second)
+		old.end(End{Will: true})
+		time.Sleep(time.Second)
+		s.wantWills("offline")
+
+		late.heal()
+		await.True(t, d.conn.hasEnded, "the device to be disconnected")
+		d.connect(late)
+		time.Sleep(2 * time.Minute)
+		s.wantWills("offline")
+		if d.conn.hasEnded() {
+			t.Error("the device was disconnected again")
+		}
+	})
+}
+
+// A gateway that may have missed changes to a session does not resume it, whether or not it knows that it is cut off.
+func TestCutOffGatewayResumesNoSession(t *testing.T) {
+	for name, isKnownThere := range map[string]bool{"an outdated session": true, "the site's first session": false} {
+		t.Run(name, func(t *testing.T) {
+			inSite(t, func(t *testing.T, s *site) {
+				st := s.stores[0]
+				d := s.device("valve", 3600)
+				if isKnownThere {
+					d.connect(st)
+					d.leave(End{HeardAt: time.Now()})
+					time.Sleep(time.Second)
+				}
+				st.cut()
+				d.connect(s.stores[1])
+				d.subscribe("valve/set")
+				d.leave(End{})
+				time.Sleep(reconnectTime)
+
+				c := d.Client
+				if found, err := st.Open(t.Context(), &c); !errors.Is(err, ErrUnavailable) {
+					t.Fatalf("got %+v, %v; want ErrUnavailable", found, err)
+				}
+				st.heal()
+				if found := d.connect(st); found == nil || len(found.Subscriptions) != 1 {
+					t.Errorf("right after the cut: got %+v, want the session with its subscription", found)
+				}
+			})
+		})
+	}
+}
+
+// Nothing can be outdated for a client that asks for no session, so a gateway that is cut off admits it.
+func TestCutOffGatewayAdmitsClientsWithoutSession(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		s.stores[0].cut()
+		for _, cleanStart := range []bool{false, true} {
+			c := Client{Key: "panel", CleanStart: cleanStart}
+			if _, err := s.stores[0].Open(t.Context(), &c); err != nil {
+				t.Errorf("Clean Start %t: %v", cleanStart, err)
+			}
+		}
+	})
+}
