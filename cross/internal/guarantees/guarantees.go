@@ -81,11 +81,6 @@ var (
 	AddressUnreachable = define("address-unreachable")
 )
 
-// Exceptions to "a device with a session receives the messages that it missed".
-var (
-	SessionStale = define("session-stale")
-)
-
 // Exceptions to the accuracy of delivery receipts and to the ordering of commands.
 var (
 	CommandRepeated     = define("command-repeated")

@@ -13,6 +13,8 @@ const (
 	greenWithin = 15 * time.Second
 	// slowDiskGreenWithin is the same for a slow disk, which has to stay fast for a while.
 	slowDiskGreenWithin = 3 * time.Minute
+	// willsWithin is how long a will may wait for its client to reconnect, and then for a retry.
+	willsWithin = 30 * time.Second
 	// defaultLinger is how long the drain may hold back a trickle of records.
 	defaultLinger = time.Second
 )

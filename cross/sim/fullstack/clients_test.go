@@ -146,7 +146,9 @@ func (s *site) anyPartition() metadata.PartitionID {
 func (p *process) publish(origin string, c ingest.Completion) {
 	id := p.s.anyPartition()
 	r, n := p.s.ledger.add(origin, id)
-	_ = p.ingest.Append(p.ctx, id, r, c, uint64(n)) // a rejected message is never acknowledged
+	var from ingest.Sender
+	from.Reviewer, _ = c.(ingest.Reviewer)
+	_ = p.ingest.AppendFrom(p.ctx, from, id, r, c, uint64(n)) // a rejected message is never acknowledged
 }
 
 // device implements ingest.Completion.
@@ -161,18 +163,21 @@ func (d device) Complete(n uint64, _ int64, err error) bool {
 	return false
 }
 
-// withdrawingDevice is the connection of a device with QoS 2. It implements ingest.Withdrawer.
+// withdrawingDevice is the connection of a device with QoS 2. It implements ingest.Reviewer.
 type withdrawingDevice struct {
 	device
 	ended bool
 }
 
-func (d *withdrawingDevice) Withdraws(stalled bool) bool {
-	if stalled && !d.ended {
+func (d *withdrawingDevice) Review(w ingest.Wait) ingest.Verdict {
+	if w.IsStalled && !d.ended {
 		d.ended = true
 		d.p.s.count("connections with withdrawn records")
 	}
-	return d.ended
+	if d.ended {
+		return ingest.Withdraw
+	}
+	return ingest.Send
 }
 
 // withdrawingPublisher returns a function that publishes with QoS 2, reconnecting if its connection has

@@ -516,10 +516,6 @@ func (s *site) commandReorderExcuse(d *subscriber, i int, newer delivery) excuse
 	m, isOtherConnection := s.traffic.sent[x.n], newer.connectedAt != x.connectedAt
 	predatesSubscription := !d.hasSession && m.from.Before(x.connectedAt)
 	switch {
-	case isOtherConnection && d.hasSession && x.subscription.number > 1 && m.from.Before(newer.subscription.owedFrom()):
-		// The newer message went to a second session, which the site has discarded. Nothing else records that
-		// delivery, so the first session delivers what it holds, commands as well as local messages.
-		return sessionDiscarded
 	case predatesSubscription && isOtherConnection && (m.local || x.lacksCommands):
 		return subscriptionStartsEarly
 	case predatesSubscription && m.local && x.lacksLocal:

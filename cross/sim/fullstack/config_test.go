@@ -60,7 +60,7 @@ func (p *process) configFile() section {
 		"mqtt": section{
 			"headers":  []string{record.HeaderTopic, record.HeaderID},
 			"listener": []section{{"address": g.address(mqttPort), "anonymous": true}},
-			"route":    append(routes, section{"filter": "#", "stream": controlStream}),
+			"route":    append(routes, section{"filter": "state/#", "stream": stateStream}, section{"filter": "#", "stream": controlStream}),
 		},
 		"uplink":   section{"kafka": section{"brokers": []string{upstreamAddr.String()}}},
 		"status":   section{"http": ""},
@@ -105,6 +105,7 @@ func (p *process) streams() (all []metadata.StreamConfig) {
 	if s.hasStrictStream {
 		all = append(all, s.strictConfig())
 	}
+	all = append(all, s.stateConfig())
 	return append(all, s.commandStreams()...)
 }
 

@@ -1,14 +1,11 @@
 package fullstack
 
 import (
-	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"net"
 	"net/netip"
 	"os"
-	"slices"
 	"time"
 
 	"cistern/bridge/mqtt/packet"
@@ -24,26 +21,8 @@ type subscriber struct {
 	filter     string
 	hasSession bool
 
-	subscribedAt time.Time    // when its current session was saved with the subscription, or zero
-	subscription subscription // the latest
-	forks        int          // how often it connected to a gateway that lacked its subscription, which may create a second version of its session
+	subscribedAt time.Time // when its current session was saved with the subscription, or zero
 	seen         []delivery
-}
-
-// subscription describes a SUBSCRIBE of a device.
-type subscription struct {
-	span        // from the CONNECT until the SUBACK or the first message
-	number int  // 1 for the device's first
-	isNew  bool // the gateway lacked the session, or had a version from before the device subscribed
-}
-
-// owedFrom returns the time from which the session must receive all messages. A new subscription is owed nothing
-// before its SUBACK, which is seconds after the CONNECT at a gateway with a slow disk.
-func (s subscription) owedFrom() time.Time {
-	if s.isNew {
-		return s.to
-	}
-	return s.from
 }
 
 // delivery is the arrival of a message at a device.
@@ -59,10 +38,9 @@ type delivery struct {
 // connection describes the circumstances in which a device connected.
 type connection struct {
 	connectedAt   time.Time
-	subscription  subscription // the latest when a packet arrived
-	lacksCommands bool         // the gateway could not know the end offset of the commands stream
-	lacksLocal    bool         // the same, for the partition of the device's local messages
-	pause         span         // the gateway's latest pause when a packet arrived
+	lacksCommands bool // the gateway could not know the end offset of the commands stream
+	lacksLocal    bool // the same, for the partition of the device's local messages
+	pause         span // the gateway's latest pause when a packet arrived
 }
 
 func (d *subscriber) topic() string { return d.id + "/set" }
@@ -108,13 +86,25 @@ var (
 
 // connect connects to a gateway's process, which may be nil.
 func (s *site) connect(p *process, id string, hasSession bool) (c *client, present bool, err error) {
+	return s.connectWith(s.nic, p, connectPacket(id, hasSession))
+}
+
+func connectPacket(id string, hasSession bool) packet.Connect {
+	connect := packet.Connect{Version: packet.V5, ClientID: []byte(id), CleanStart: !hasSession}
+	if hasSession {
+		connect.Properties.SetNumber(packet.SessionExpiryInterval, 86400)
+	}
+	return connect
+}
+
+func (s *site) connectWith(from *nic, p *process, connect packet.Connect) (c *client, present bool, err error) {
 	if p == nil {
 		return nil, false, errGatewayDown
 	}
-	p.log.Info("client connecting", "client", id)
+	p.log.Info("client connecting", "client", string(connect.ClientID))
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	nc, err := s.nic.Dial(ctx, net.TCPAddrFromAddrPort(netip.AddrPortFrom(p.g.ip, mqttPort)))
+	nc, err := from.Dial(ctx, net.TCPAddrFromAddrPort(netip.AddrPortFrom(p.g.ip, mqttPort)))
 	if err != nil {
 		return nil, false, err
 	}
@@ -122,10 +112,6 @@ func (s *site) connect(p *process, id string, hasSession bool) (c *client, prese
 	if p.g.process != p {
 		c.Close()
 		return nil, false, errGatewayDown
-	}
-	connect := packet.Connect{Version: packet.V5, ClientID: []byte(id), CleanStart: !hasSession}
-	if hasSession {
-		connect.Properties.SetNumber(packet.SessionExpiryInterval, 86400)
 	}
 	var ack packet.Connack
 	body, err := c.request(connect.AppendTo(nil))
@@ -179,25 +165,12 @@ func (s *site) subscribe(d *subscriber) error {
 	conn := connection{connectedAt: time.Now()}
 	conn.lacksCommands = p.lacks(metadata.PartitionID{Stream: metadata.CommandsStream})
 	conn.lacksLocal = p.lacks(p.routes.Router().PartitionOf(d.topic()))
-	forks := d.forks
-	if s.hasStaleSession(p, d) && s.accept(subscriptionUnknown) {
-		d.forks++
-		s.recordSession(d, false)
-	}
-	failedReads := p.failedReads
 	c, present, err := s.connect(p, d.id, d.hasSession)
-	if d.hasUnreadSession(p.session, p.failedReads-failedReads) && s.accept(subscriptionUnreadable) {
-		d.forks++
-		s.recordSession(d, false)
-	}
-	if c != nil {
-		defer c.Close()
-	}
 	if err != nil {
 		return err
 	}
+	defer c.Close()
 	if !s.recordSession(d, present) {
-		d.subscription = subscription{span: span{from: conn.connectedAt}, number: d.subscription.number + 1, isNew: !present || d.forks > forks}
 		subscribe := packet.Subscribe{PacketID: 1}
 		subscribe.Add(d.filter, 1)
 		_, _ = c.Write(subscribe.AppendTo(nil, packet.V5)) // the next read returns the error
@@ -221,8 +194,6 @@ func (s *site) subscribe(d *subscriber) error {
 		if err != nil {
 			return err
 		}
-		d.subscription.to = cmp.Or(d.subscription.to, time.Now())
-		conn.subscription = d.subscription
 		conn.pause = p.pause.span
 		if ackID := s.recordPacket(d, h, body, conn, stayOnline); ackID != 0 {
 			_, _ = c.Write(packet.AppendAck(nil, packet.V5, packet.TypePuback, ackID, packet.Success))
@@ -230,36 +201,6 @@ func (s *site) subscribe(d *subscriber) error {
 			return errors.New("the device crashed before sending the PUBACK")
 		}
 	}
-}
-
-// hasStaleSession reports whether a gateway lacks a device's subscription that another gateway may have, or
-// may have replaced.
-func (s *site) hasStaleSession(p *process, d *subscriber) bool {
-	mayHaveIt := func(g *gateway) bool {
-		other := g.running()
-		var session []byte
-		isKnown := other != nil && other.do(func() { session = other.sessions.Newest(d.id) })
-		return !isKnown || bytes.Contains(session, []byte(d.filter))
-	}
-	subscribed := d.hasSession && !d.subscribedAt.IsZero()
-	explained := d.forks > 0 || slices.ContainsFunc(s.gateways, mayHaveIt)
-	return subscribed && !mayHaveIt(p.g) && explained
-}
-
-// hasUnreadSession reports whether a gateway failed to read its disk between a device's CONNECT and CONNACK, and
-// does not have the device's subscription in memory.
-func (d *subscriber) hasUnreadSession(get func(key string) ([]byte, bool), failedReads int64) bool {
-	subscribed := d.hasSession && !d.subscribedAt.IsZero()
-	if !subscribed || failedReads == 0 {
-		return false
-	}
-	session, _ := get(d.id)
-	return !bytes.Contains(session, []byte(d.filter))
-}
-
-func (p *process) session(id string) (session []byte, ok bool) {
-	p.do(func() { session, ok = p.sessions.Get(id) })
-	return session, ok
 }
 
 // lacks reports whether a partition has no leader, or the process is cut off from it.
@@ -276,8 +217,9 @@ func (p *process) lacks(id metadata.PartitionID) bool {
 // subscribed.
 func (s *site) recordSession(d *subscriber, present bool) bool {
 	if !present {
-		if d.hasSession && !d.subscribedAt.IsZero() {
-			s.count("sessions that a gateway did not find")
+		wasSubscribed := d.hasSession && !d.subscribedAt.IsZero()
+		if wasSubscribed && !s.accept(s.lostStateExcuse(span{d.subscribedAt, d.subscribedAt})) {
+			s.t.Errorf("at %s, %s is told that it has no session", formatClock(time.Now()), d.id)
 		}
 		d.subscribedAt = time.Time{}
 	}

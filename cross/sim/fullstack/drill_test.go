@@ -91,6 +91,22 @@ type drillRun struct {
 // idleAfter is how long a site takes to become idle: see cross/bench/README.md.
 const idleAfter = 30 * time.Second
 
+// runReferenceDrill is all that a run on the reference site does. If the failure makes devices move, their state is checked too.
+func (s *site) runReferenceDrill() {
+	working, stopWorking := context.WithCancel(context.Background())
+	hasFloor := s.drill.stops == victimsDevices && !s.drill.isIdle && !s.drill.isPermanent
+	if hasFloor {
+		s.startFloor(working)
+	}
+	s.runDrill()
+	stopWorking()
+	s.checkDrilledRecords()
+	if hasFloor {
+		time.Sleep(willsWithin)
+		s.checkState()
+	}
+}
+
 // runDrill runs the site's drill.
 func (s *site) runDrill() {
 	r := &drillRun{drill: s.drill, s: s}

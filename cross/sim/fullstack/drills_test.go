@@ -58,9 +58,9 @@ var drills = []drill{
 		stops: allDevices, delaysAcks: restart, delaysDrain: restart, warning: api.SiteNoQuorum, gossips: []string{"NoMajority"}},
 
 	// Links.
-	{name: "pulled cable", inject: faultNamed("isolation"),
+	{name: "pulled cable", inject: faultNamed(pulledCable),
 		stops: victimsDevices, delaysAcks: detection, delaysDrain: detection + newDrainer, warning: api.GatewayDown},
-	{name: "pulled cable for long", inject: faultNamed("isolation"), lasts: 40 * time.Second, onlyReference: true,
+	{name: "pulled cable for long", inject: faultNamed(pulledCable), lasts: 40 * time.Second, onlyReference: true,
 		stops: victimsDevices, delaysAcks: detection, delaysDrain: detection + newDrainer},
 	{name: "blocked site port", inject: (*site).blockSitePort, onlyReference: true,
 		stops: victimsDevices, delaysAcks: linkProbes, delaysDrain: linkProbes, warning: api.LinkFaulty, gossips: []string{"Unreachable"}},

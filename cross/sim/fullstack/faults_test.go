@@ -19,6 +19,7 @@ const (
 	ignoredFsync     = "blackout with fsync ignored"
 	stalledDisk      = "stalled disk"
 	paused           = "pause"
+	pulledCable      = "pulled cable"
 	newDisk          = "new disk"
 	bitRot           = "bit rot in a packed file"
 	commandsRestored = "commands from a backup"
@@ -63,6 +64,7 @@ var faults = []fault{
 	{wrongClock, time.Second, (*site).setClockWrong},
 	{topicChanged, time.Second, (*site).changeTopic},
 	{streamRemoved, time.Second, (*site).removeStream},
+	{pulledCable, 30 * time.Second, (*site).pullCable},
 }
 
 const (
@@ -279,6 +281,16 @@ func (s *site) cut(g *gateway, others ...*gateway) func() {
 	}
 	set(true)
 	return func() { set(false) }
+}
+
+// pullCable cuts a gateway off from the others, and from the floor.
+func (s *site) pullCable(g *gateway, _ time.Duration) func() {
+	reconnect := s.cut(g, s.gateways...)
+	g.isUnplugged = true
+	return func() {
+		reconnect()
+		g.isUnplugged = false
+	}
 }
 
 // cutUplinks starts an uplink outage and returns a function that ends it. An uplink stays down until all of

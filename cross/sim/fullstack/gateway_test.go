@@ -47,6 +47,7 @@ type gateway struct {
 	troubles       troubles
 	leadsRaftSince time.Time // as last sampled; zero if it does not
 
+	isUnplugged       bool // the floor can't reach it
 	blocksSitePort    bool // a firewall drops the connections that others make to it
 	dropsLargePackets bool // of all site port connections from and to it
 }
@@ -97,9 +98,8 @@ type process struct {
 
 	faultyFS        *vfstest.Faulty
 	hadBrokenDisk   bool
-	brokenDisks     int    // number of such faults in progress
-	duringSync      func() // called once, during the next flush
-	failedReads     int64
+	brokenDisks     int       // number of such faults in progress
+	duringSync      func()    // called once, during the next flush
 	unwritableSince time.Time // the first failed write since this was last cleared
 
 	// The parts, as received by Tap.

@@ -159,14 +159,6 @@ type slowFile struct {
 	p *process
 }
 
-func (f slowFile) ReadAt(b []byte, offset int64) (int, error) {
-	n, err := f.File.ReadAt(b, offset)
-	if errors.Is(err, syscall.EIO) {
-		f.p.failedReads++
-	}
-	return n, err
-}
-
 func (f slowFile) WriteAt(b []byte, offset int64) (int, error) {
 	n, err := f.File.WriteAt(b, offset)
 	if errors.Is(err, syscall.EIO) {

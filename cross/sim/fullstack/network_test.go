@@ -178,6 +178,9 @@ func (s *site) gatewayAt(ip netip.Addr) *gateway {
 // isLinked reports whether a packet would arrive now.
 func (s *site) isLinked(from, to netip.Addr) bool {
 	sender, receiver := s.gatewayAt(from), s.gatewayAt(to)
+	if g := cmp.Or(sender, receiver); g != nil && g.isUnplugged && (from == floorIP || to == floorIP) {
+		return false
+	}
 	if receiver == nil {
 		return true
 	}

@@ -61,57 +61,6 @@ func TestLostPositionExcusesOnlyNextCommands(t *testing.T) {
 	}
 }
 
-// A gateway may miss a subscription that it had at the CONNECT only if it needed its disk for it, and that failed.
-func TestUnreadableDiskExcusesOnlyUnreadSessions(t *testing.T) {
-	for name, test := range map[string]struct {
-		inMemory    string
-		failedReads int64
-		wantExcused bool
-	}{
-		"only on an unreadable disk": {"", 1, true},
-		"only on a working disk":     {"", 0, false},
-		"in memory":                  {"press/set", 1, false},
-	} {
-		d := &subscriber{id: "press", filter: "press/set", hasSession: true, subscribedAt: second(1)}
-		get := func(string) ([]byte, bool) { return []byte(test.inMemory), true }
-		if got := d.hasUnreadSession(get, test.failedReads); got != test.wantExcused {
-			t.Errorf("the subscription is %s: got excused=%t, want %t", name, got, test.wantExcused)
-		}
-	}
-}
-
-// A session that the site has discarded may have skipped only the messages from before its subscription.
-func TestDiscardedSessionExcusesOnlyEarlierMessages(t *testing.T) {
-	for name, test := range map[string]struct {
-		connectedAt int64
-		subscribing span
-		isNew       bool
-		wantExcused bool
-	}{
-		"a session that subscribed after it":    {9, span{second(9), second(11)}, true, true},
-		"that session on its next connection":   {12, span{second(9), second(11)}, true, true},
-		"a session that only subscribed again":  {9, span{second(9), second(11)}, false, false},
-		"a session that subscribed before it":   {8, span{second(8), second(9)}, true, false},
-		"a resumed session that was owed it":    {11, span{second(8), second(9)}, true, false},
-		"the connection that delivers it later": {20, span{second(20), second(20)}, true, false},
-	} {
-		first := connection{connectedAt: second(test.connectedAt), subscription: subscription{span: test.subscribing, isNew: test.isNew}}
-		later := connection{connectedAt: second(20), subscription: subscription{number: 2}}
-		d := &subscriber{id: "press", hasSession: true, seen: []delivery{{n: 1, connection: first}, {n: 0, connection: later}}}
-		s := &site{counts: map[string]int{}}
-		for _, at := range []time.Time{second(10), second(12)} {
-			s.traffic.sent = append(s.traffic.sent, &sentMessage{local: true, recipient: d, span: span{from: at}, acceptedBy: at})
-		}
-		if err := s.checkArrival(d, 1); (err == nil) != test.wantExcused {
-			t.Errorf("a message is skipped by %s: got %v, want excused=%t", name, err, test.wantExcused)
-		}
-		d.seen[1].subscription.number = 1
-		if s.checkArrival(d, 1) == nil {
-			t.Errorf("a message is skipped by %s: excused, although the device has had only one session", name)
-		}
-	}
-}
-
 // A command expires at second 10, and arrives at second 20.
 func TestPauseExcusesOnlyCommandsThatExpireInIt(t *testing.T) {
 	for name, test := range map[string]struct {

@@ -122,6 +122,7 @@ type site struct {
 	upstream *kafkaUpstream
 	ledger   ledger
 	traffic  traffic
+	floor    floor
 	meters   []*meter
 	log      *slog.Logger
 	logTimes time.Duration // the sum of its lines' times, since they show only milliseconds
@@ -170,15 +171,16 @@ const maxRunTime = 40 * time.Minute
 
 func (s *site) run(seed uint64) {
 	s.form()
+	if s.isReference {
+		s.runReferenceDrill()
+		return
+	}
 	if s.drill != nil {
 		s.runDrill()
 	}
-	if s.isReference {
-		s.checkDrilledRecords()
-		return
-	}
 	clients, stopClients := context.WithCancel(context.Background())
 	s.startClients(clients)
+	s.startFloor(clients)
 	if s.budgets != nil {
 		s.startMeters(clients)
 		s.checkWaitEnds()
@@ -204,6 +206,7 @@ func (s *site) run(seed uint64) {
 		return
 	}
 	s.checkGreen(greenWithin - settleTime)
+	s.checkState()
 	s.await("an idle site", func() bool { return s.busyErr() == nil }) // replicas may be moving to a disk that no longer counts as slow
 	s.checkReplicas()
 	s.check()

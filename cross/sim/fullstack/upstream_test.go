@@ -31,7 +31,7 @@ func newUpstream(s *site) *kafkaUpstream {
 	listen := func(network, _ string) (net.Listener, error) { return net.Listen(network, upstreamAddr.String()) }
 	var err error
 	u.cluster, err = kfake.NewCluster(kfake.Ports(9092), kfake.ListenFn(listen), kfake.MaxVersions(versions),
-		kfake.SeedTopics(s.stream.Partitions, s.stream.Name, otherTopic, commandsTopic), kfake.SeedTopics(1, receiptsTopic))
+		kfake.SeedTopics(s.stream.Partitions, s.stream.Name, otherTopic, commandsTopic), kfake.SeedTopics(1, receiptsTopic, stateStream))
 	u.must(err)
 	u.cluster.ControlKey(int16(kmsg.Produce), u.acceptReport)
 	u.cluster.ControlKey(int16(kmsg.Produce), u.refuse)
