@@ -48,6 +48,7 @@ func (c *conn) reportRejectedConnect(err error) {
 	case perr == packet.ErrNoMemory:
 		c.s.reportNoMemory()
 	case perr.Reason == packet.QuotaExceeded: // already reported by admitClient
+	case perr.Reason == packet.ServerUnavailable: // the fault is the site's, and has its own warnings
 	default:
 		c.report(problem.Problem{Kind: problem.DevicesRejected, Reason: perr.Detail, Uncertain: perr.Reason == packet.ServerBusy})
 	}

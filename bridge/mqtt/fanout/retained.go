@@ -71,10 +71,13 @@ func (s *selection) has(m *record.Message) bool {
 }
 
 // selectRetained selects the retained messages of the partition only, or of all partitions if only is nil. It
-// omits partitions that are not verified or not fully indexed yet; deliverLate is called for those later. The caller must
+// omits partitions that are unavailable, not verified or not fully indexed yet; deliverLate is called for those later. The caller must
 // have called Reader.hold and must hold Fanout.mu.
 func (s *subscription) selectRetained(only *partition) *selection {
 	c := &selection{below: map[metadata.PartitionID]int64{}, others: only == nil, renewed: map[string]bool{}}
+	for _, a := range s.unavailable {
+		c.below[a.id] = 0
+	}
 	for _, at := range s.scopes {
 		p := at.partition
 		next := max(at.next, at.from, p.log.StartOffset()) // the log can't deliver expired records

@@ -189,9 +189,8 @@ func (f *Fanout) stopPolling(sub *subscription) {
 	}
 }
 
-// renewRetained redelivers the retained messages of a partition that has become available. So far the
-// subscription has only received what the index held without the log, which may be stale. Fanout.mu must be
-// held.
+// renewRetained delivers the retained messages of a partition that has become available. Without its log, those in the
+// index may have been stale. Fanout.mu must be held.
 func (s *subscription) renewRetained(p *partition) {
 	if s.wantsRetained {
 		s.reader.f.running.Go(func() { s.deliverLate(p) })

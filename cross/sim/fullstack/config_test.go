@@ -49,8 +49,11 @@ func (p *process) configFile() section {
 	var streams, routes []section
 	for _, c := range p.streams() {
 		streams = append(streams, streamSection(c))
-		if c.Name == s.stream.Name || c.Name == strictStream {
+		switch c.Name {
+		case s.stream.Name, strictStream:
 			routes = append(routes, section{"filter": c.Name + "/+/value", "stream": c.Name})
+		case stateStream:
+			routes = append(routes, section{"filter": "state/#", "stream": c.Name})
 		}
 	}
 	file := section{
@@ -60,7 +63,7 @@ func (p *process) configFile() section {
 		"mqtt": section{
 			"headers":  []string{record.HeaderTopic, record.HeaderID},
 			"listener": []section{{"address": g.address(mqttPort), "anonymous": true}},
-			"route":    append(routes, section{"filter": "state/#", "stream": stateStream}, section{"filter": "#", "stream": controlStream}),
+			"route":    append(routes, section{"filter": "#", "stream": controlStream}),
 		},
 		"uplink":   section{"kafka": section{"brokers": []string{upstreamAddr.String()}}},
 		"status":   section{"http": ""},
@@ -105,7 +108,9 @@ func (p *process) streams() (all []metadata.StreamConfig) {
 	if s.hasStrictStream {
 		all = append(all, s.strictConfig())
 	}
-	all = append(all, s.stateConfig())
+	if s.hasFloor() {
+		all = append(all, s.stateConfig())
+	}
 	return append(all, s.commandStreams()...)
 }
 

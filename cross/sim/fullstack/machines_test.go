@@ -25,6 +25,9 @@ const (
 // floorIP is the address of these clients. Unlike the others, they lose a gateway whose cable is pulled.
 var floorIP = netip.MustParseAddr("10.0.0.101")
 
+// hasFloor reports whether a run has these clients. A small disk would delete messages that they have not read yet.
+func (o options) hasFloor() bool { return o.diskBytes > 2<<20 }
+
 // stateConfig returns the stream for all topics under state/.
 func (s *site) stateConfig() metadata.StreamConfig {
 	c := metadata.DefaultStreamConfig(stateStream)

@@ -180,7 +180,9 @@ func (s *site) run(seed uint64) {
 	}
 	clients, stopClients := context.WithCancel(context.Background())
 	s.startClients(clients)
-	s.startFloor(clients)
+	if s.hasFloor() {
+		s.startFloor(clients)
+	}
 	if s.budgets != nil {
 		s.startMeters(clients)
 		s.checkWaitEnds()
@@ -206,7 +208,9 @@ func (s *site) run(seed uint64) {
 		return
 	}
 	s.checkGreen(greenWithin - settleTime)
-	s.checkState()
+	if s.hasFloor() {
+		s.checkState()
+	}
 	s.await("an idle site", func() bool { return s.busyErr() == nil }) // replicas may be moving to a disk that no longer counts as slow
 	s.checkReplicas()
 	s.check()

@@ -39,12 +39,13 @@ type Log struct {
 	lastUsed      time.Time                     // when it was last requested
 	avoided       map[metadata.NodeID]time.Time // unresponsive gateways, and the time until which they are skipped
 
-	refreshing  bool          // runRefreshes is running
-	nextRefresh chan struct{} // shared by callers of Refresh whose request has not been sent yet; nil if there are none
-	remoteEnd   int64         // end offset of the replica that responded to the last Refresh, or -1 if none did
-	verifiedAt  time.Time     // when the last completed Verify requests were sent
-	isVerified  bool          // they succeeded
-	verifying   chan struct{} // closed when the Verify requests in flight complete; nil if there are none
+	refreshing  bool            // runRefreshes is running
+	nextRefresh chan struct{}   // shared by callers of Refresh whose request has not been sent yet; nil if there are none
+	remoteEnd   int64           // end offset of the replica that responded to the last Refresh, or -1 if none did
+	verifiedAt  time.Time       // when the last completed Verify requests were sent
+	isVerified  bool            // they succeeded
+	verifiedEnd metadata.LogEnd // see replica.ReadIndex
+	verifying   chan struct{}   // closed when the Verify requests in flight complete; nil if there are none
 }
 
 // Open returns a partition's log as soon as its high watermark is known. Of the log's methods, only Read may

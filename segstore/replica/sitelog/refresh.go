@@ -195,16 +195,31 @@ func (l *Log) Verify() <-chan struct{} {
 	return l.verifying
 }
 
-// IsVerified reports whether the last attempt of [Log.Verify] succeeded, and there was no lapse since. If not, the site
-// may have acknowledged records that this gateway knows nothing of.
+// IsVerified reports whether the last attempt of [Log.Verify] succeeded, there was no lapse since, and the high watermark
+// can be trusted. If not, the site may have acknowledged records that this gateway's readers can't see.
 func (l *Log) IsVerified() bool {
-	if l.isOnlyReplica() {
-		return true
-	}
 	lapse, _ := l.cfg.Replicas.LastLapse()
+	isOnlyReplica := l.isOnlyReplica()
+	state := l.cfg.Replicas.Image().Partition(l.id)
+	l.HighWatermark()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.isVerified && !l.verifiedAt.Before(lapse)
+	isFresh := l.isVerified && !l.verifiedAt.Before(lapse)
+	return (isFresh || isOnlyReplica) && (state == nil || l.hw >= l.doubtfulEnd(state))
+}
+
+// doubtfulEnd returns the end of the records that may be acknowledged although no working leader says so: those of a
+// leader that is gone, until its successor has committed them. l.mu must be held.
+func (l *Log) doubtfulEnd(state *metadata.PartitionState) int64 {
+	hasLeader := state.Leader != metadata.NoNode && !l.avoided[state.Leader].After(time.Now())
+	switch {
+	case hasLeader && l.inSync:
+		_, end := l.log.EndOffsetForEpoch(state.LeaderEpoch - 1)
+		return end
+	case hasLeader && l.verifiedEnd.Epoch == state.LeaderEpoch:
+		return 0
+	}
+	return l.verifiedEnd.Offset
 }
 
 // isOnlyReplica reports whether no other gateway is in sync, so that none can have taken over from this one.
@@ -227,6 +242,7 @@ func (l *Log) startVerifying() {
 		defer l.mu.Unlock()
 		l.advance(index.BestFrom, &index.Best)
 		l.isVerified = err == nil
+		l.verifiedEnd = index.End
 		l.verifiedAt = began
 		l.verifying = nil
 		close(done)
