@@ -75,9 +75,9 @@ func TestFewWrites(t *testing.T) {
 	})
 }
 
-// A subscription starts while its partition is unavailable, so it receives the old value from the table. The
-// new value follows later.
-func TestOutdatedMessageIsCorrected(t *testing.T) {
+// A subscription starts while its partition is unavailable, so the value in the table may be outdated. It receives
+// only the current one, later.
+func TestOutdatedMessageIsWithheld(t *testing.T) {
 	inGateway(t, func(t *testing.T, s *site, g *gateway) {
 		s.publish(0, "valve", "open")
 		time.Sleep(2 * updateInterval)
@@ -90,7 +90,7 @@ func TestOutdatedMessageIsCorrected(t *testing.T) {
 		if err := r.Subscribe(packet.Subscription{Filter: "#"}, []metadata.PartitionID{{Stream: "mqtt"}}); err != nil {
 			t.Fatal(err)
 		}
-		for _, want := range []string{"open", "closed"} {
+		for _, want := range []string{"", "closed"} {
 			synctest.Sleep(time.Minute)
 			if got := c.got["valve"]; got != want {
 				t.Errorf("got %q, want %q", got, want)

@@ -178,7 +178,7 @@ func (c *client) recordAckedBeforeFault() {
 }
 
 // exception returns the exception that allows the nth reading to be stored twice, or "" if there is none.
-func (c *client) exception(fault string, n int, reading string) guarantees.Exception {
+func (c *client) exception(n int, reading string) guarantees.Exception {
 	isQoS2 := n%2 == 1
 	switch {
 	case slices.Contains(c.ackedBefore, reading):
@@ -187,8 +187,6 @@ func (c *client) exception(fault string, n int, reading string) guarantees.Excep
 		return guarantees.DeviceResends
 	case c.name == "paho for Go 3.1.1" && n < readingsBefore: // see TestPahoResendsAfterPubrel
 		return guarantees.DeviceResends
-	case fault == "paused" && n < readingsBefore: // the paused gateway stores it when it resumes
-		return guarantees.QoS2Failover
 	}
 	return ""
 }
@@ -211,7 +209,7 @@ func (c *client) check(t *testing.T, fault string, stored map[string]int) {
 		addIf(rejected && stored[r] == 0, "rejected and not stored")
 		addIf(!rejected && stored[r] == 0, "missing")
 		addIf(c.count("acked", r) > 0 && stored[r] == 0, "acknowledged but missing")
-		addIf(stored[r] > 1 && c.exception(fault, n, r) == "", "stored twice")
+		addIf(stored[r] > 1 && c.exception(n, r) == "", "stored twice")
 		addIf(stored[r] > 0 && c.count("got", r) == 0, "not received")
 		addIf(isQoS2 && stored[r] == 1 && c.count("got", r) > 1, "received twice")
 	}
