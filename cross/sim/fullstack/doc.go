@@ -23,6 +23,10 @@
 // same table. The only exceptions are in exceptions_test.go, and they apply to individual records. The
 // assertions in gossip/base/invariant are enabled.
 //
+// Unless its disks are small, a run also has machines that behave like the reference workload, and move between gateways.
+// Their state must be right at the end: the latest values upstream, retained and on dashboards, who is online, and the
+// commands that they were sent. See state_test.go.
+//
 // Before those faults, most seeds have a drill: a single failure, with limits on the time without a PUBACK, until the drain
 // resumes, and until the status is green. They follow from the seed's disks and links (drill_test.go, bounds_test.go). With a range of
 // seeds, each drill also runs on a site with default settings, where the limits are tightest. In all runs, a gateway may be fenced,
