@@ -58,7 +58,7 @@ func (s *ReplicatedSite) catchUp(ctx context.Context, id metadata.PartitionID) (
 	if _, err := s.Replicas.LogEnd(ctx, state.Leader, id); err != nil {
 		return nil, 0, err
 	}
-	index, err := s.Replicas.ReadIndex(ctx, id)
+	index, err := s.Replicas.ReadIndex(ctx, id, nil)
 	if err != nil {
 		return nil, 0, err
 	}

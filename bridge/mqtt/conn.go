@@ -189,14 +189,15 @@ type readClock struct {
 	lastProgress      time.Duration // since Server.startTime, like largeAt; see updateProgress
 	largeAt           time.Duration // when a chunk of a large message was written; 0 once updateProgress has seen it arrive
 	packetSince       time.Time     // when the incomplete packet last made progress; zero if there is none
-	packetBytes       int           // bytes read since then
 	armed             time.Time     // the deadline currently set, or zero
 	handshakeDeadline time.Time     // deadline for the CONNECT; zero afterward
 	idleAt            time.Time     // when c goes idle if no bytes arrive; zero if it cannot go idle
+	packetBytes       int32         // read since packetSince
 	turnLeft          int32         // bytes of input; see isTurnOver
 	bulk              bool          // the turn is one of Server.bulkTurns
 	reads             uint8         // since the last pause; see busyReads
 	overdueReads      uint8         // see markIfOverdue
+	wasFull           bool          // the last read may have left bytes in the socket
 	wasBehind         bool          // many bytes were in flight to the client when updateProgress last ran
 	fired             bool          // the deadline has passed; reads fail until a new one is set
 }
@@ -211,15 +212,17 @@ const (
 
 // markIfOverdue is called when bytes are read. It marks them as overdue if nothing was read for longer than the keep
 // alive, or while this gateway was out of touch with its site. In either case the client may have connected to another
-// gateway since it sent them. The mark lasts for overdueReads more reads or until a pause, since they come in a burst.
+// gateway since it sent them. The mark lasts until the client pauses, or for overdueReads.
 func (c *conn) markIfOverdue(now time.Time) {
 	clock := &c.clock
 	gap := now.Sub(clock.lastRead)
+	clock.overdueReads -= min(clock.overdueReads, 1)
 	if gap < replica.MaxGap || clock.lastRead.IsZero() {
-		clock.overdueReads -= min(clock.overdueReads, 1)
 		return
 	}
-	clock.overdueReads = 0
+	if !clock.wasFull { // otherwise it was the gateway that paused
+		clock.overdueReads = 0
+	}
 	site := c.s.config.Site
 	if (c.keepAlive > 0 && gap >= c.keepAlive) || (site != nil && site.WasOutOfTouch(clock.lastRead)) {
 		clock.overdueReads = overdueReads
@@ -228,6 +231,9 @@ func (c *conn) markIfOverdue(now time.Time) {
 
 // overdueReads is enough to empty a socket's receive buffer.
 const overdueReads = 32
+
+// lastHeard returns when the client last sent a packet. It may be called from any goroutine.
+func (c *conn) lastHeard() time.Time { return c.s.startTime.Add(time.Duration(c.activity.seen.Load())) }
 
 // received records that n bytes were read.
 func (r *readClock) received(now time.Time, n int, crowded bool) {
@@ -242,7 +248,7 @@ func (r *readClock) received(now time.Time, n int, crowded bool) {
 	}
 	r.lastRead = now
 	r.turnLeft = max(0, r.turnLeft-int32(n))
-	r.packetBytes += n
+	r.packetBytes += int32(n)
 	// If a packet's length is wrong, the client's pings look like more of it. A trickle must not count as progress.
 	if r.packetSince.IsZero() || r.packetBytes >= progress.MinBytes {
 		r.packetSince = now
@@ -336,6 +342,7 @@ func (r *connReader) Read(p []byte) (int, error) {
 		c.s.count.bytesIn.Add(n)
 		now := time.Now()
 		c.markIfOverdue(now)
+		clock.wasFull = n == len(p)
 		clock.received(now, n, c.isCrowded())
 		return n, nil
 	}

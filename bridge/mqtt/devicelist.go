@@ -19,8 +19,8 @@ type activity struct {
 	levels   uint32 // bit n is set if a PUBLISH had QoS n
 	nextMark mark   // the next value of rateSince
 
-	messages   atomic.Int64  // count at the last update
 	levelsSeen atomic.Uint32 // levels at the last update
+	messages   atomic.Int64  // count at the last update
 	seen       atomic.Int64  // time of the last update, in ns since Server.startTime
 	rateSince  atomic.Uint64 // the encoded mark from which the rate is measured
 }

@@ -252,7 +252,7 @@ func (c *conn) setEndReason(err error) {
 // describeEnd explains to an operator why the connection ended. err is the error that stopped serve.
 func (c *conn) describeEnd(err error) roster.End {
 	end := roster.End{Reason: c.detail, Expected: c.revoked.Load(), Messages: c.activity.count}
-	silence := time.Since(c.s.startTime) - time.Duration(c.activity.seen.Load())
+	silence := time.Since(c.lastHeard())
 	switch {
 	case errors.Is(err, errDisconnect):
 		end.Reason = "clean disconnect"
@@ -309,7 +309,7 @@ func (c *conn) closeSession(err error) {
 	isToldToResend := c.withdrawn.Load() && c.reason == packet.ServerBusy
 	end := session.End{Expiry: c.expiry, Will: !errors.Is(err, errDisconnect) && !c.revoked.Load(), Stopped: stopped || isToldToResend, TakenOver: c.successor.Load() != nil}
 	if c.clock.overdueReads == 0 {
-		end.HeardAt = c.s.startTime.Add(time.Duration(c.activity.seen.Load()))
+		end.HeardAt = c.lastHeard()
 	}
 	if c.expiry != 0 {
 		end.State = cmp.Or(c.state(), c.restoring, &session.State{})

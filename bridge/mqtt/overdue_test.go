@@ -72,3 +72,16 @@ func TestOverduePing(t *testing.T) {
 		}
 	})
 }
+
+// What is left in the socket stays overdue however long the gateway takes to get to it. What the client sends after a pause does not.
+func TestOverdueLastsUntilClientPauses(t *testing.T) {
+	for _, hasMore := range []bool{true, false} {
+		g := start(t)
+		c := &conn{s: g.Server}
+		c.clock = readClock{lastRead: time.Now(), overdueReads: overdueReads, wasFull: hasMore}
+		c.markIfOverdue(c.clock.lastRead.Add(time.Second))
+		if isOverdue := c.clock.overdueReads > 0; isOverdue != hasMore {
+			t.Errorf("more in the socket=%t: got overdue=%t", hasMore, isOverdue)
+		}
+	}
+}

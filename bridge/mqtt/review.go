@@ -88,8 +88,7 @@ func (c retainedQoS0Reviewer) Review(w ingest.Wait) ingest.Verdict {
 	if !w.IsSuperseded {
 		return ingest.Send
 	}
-	lastHeard := c.s.startTime.Add(time.Duration(c.activity.seen.Load()))
-	if lastHeard.Sub(w.Since) >= servedFor {
+	if c.lastHeard().Sub(w.Since) >= servedFor {
 		c.wasServed.Store(true)
 	}
 	if !c.withdrawn.Swap(true) { // most devices publish their state again when they connect

@@ -73,8 +73,9 @@ func (q *Queue) Checked(now time.Time, latest map[string]int64, err error) *Effe
 			it.CheckedAt = check.began
 			q.review(now, it, latest)
 		}
+		// A withdrawal also takes its sender's later records, which may have entered the window during the check.
 		isCompleted := func(it *Item) bool { return it.Data == nil }
-		q.window = slices.DeleteFunc(q.window, isCompleted)
+		q.window = slices.DeleteFunc(q.window, func(it *Item) bool { return isCompleted(it) || (!it.sent && q.review(now, it, nil)) })
 		q.fresh = slices.DeleteFunc(q.fresh, isCompleted)
 	}
 	return q.step(now)

@@ -29,6 +29,7 @@ func (v ifSuperseded) Review(w ingest.Wait) ingest.Verdict {
 
 // findLatest implements Config.FindLatest.
 func (g *testGateway) findLatest(_ context.Context, _ metadata.PartitionID, from, _ int64, latest map[string]int64) error {
+	time.Sleep(g.checkTime)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.checks++
@@ -144,6 +145,37 @@ func TestOverdueRecordIsCheckedFromBeforeLapse(t *testing.T) {
 		g.await("responses", c.reached(2))
 		if got := g.recordsOf(p0); !slices.Equal(got, []int64{2}) {
 			t.Errorf("the leader has %v, want only the record that was sent after the lapse", got)
+		}
+	})
+}
+
+// sticky is a Reviewer that withdraws everything from the first superseded record on, as a connection does.
+type sticky struct{ isWithdrawn bool }
+
+func (s *sticky) Review(w ingest.Wait) ingest.Verdict {
+	s.isWithdrawn = s.isWithdrawn || w.IsSuperseded
+	if s.isWithdrawn {
+		return ingest.Withdraw
+	}
+	return ingest.Send
+}
+
+// A device publishes again while its first record waits for the check. It will resend both, in order.
+func TestWithdrawalTakesRecordsFromDuringCheck(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		g := newGateway(t, 2, "s")
+		g.checkTime = time.Second
+		g.lapse()
+		g.storeElsewhere("press", true)
+		c := &responses{}
+		from := ingest.Sender{Topic: "press", Reviewer: &sticky{}, IsOverdue: true}
+		g.publishState(from, 1, c)
+		time.Sleep(g.checkTime / 2)
+		from.IsOverdue = false
+		g.publishState(from, 2, c)
+		g.await("responses", c.reached(2))
+		if got := g.recordsOf(p0); len(got) > 0 {
+			t.Errorf("the leader has %v, want nothing", got)
 		}
 	})
 }

@@ -45,7 +45,8 @@ type testGateway struct {
 	othersTopics            []string // of the records that other gateways have stored, by offset
 	seenEnd, endBeforeLapse int64    // in othersTopics
 	lapsedAt                time.Time
-	checks                  int // calls of findLatest
+	checks                  int           // calls of findLatest
+	checkTime               time.Duration // how long each takes
 
 	store *segstore.Store
 	f     *Forwarder

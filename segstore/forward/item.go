@@ -21,7 +21,7 @@ type Item struct {
 
 	// Review, if not nil, is like ingest.Batch.Review. An item with no records left completes without an error.
 	Review func(w ingest.Wait, latest map[string]int64) (rest []byte, records int32, changed bool)
-	// CheckedAt is when its records were last known to be newer than those of the site; zero if some never were.
+	// CheckedAt starts as ingest.Batch.CheckedAt, and advances with each check.
 	CheckedAt time.Time
 
 	// The result, set when the item appears in Effects.Completed.

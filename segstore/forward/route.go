@@ -56,11 +56,9 @@ func (r *route) submit(b *ingest.Batch, release func(error)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	it := &Item{Data: b.Data, Records: int32(b.Records), Acks: b.Acks, Deferred: b.Deferred, Owner: b, Offset: -1, release: release}
-	if b.HasReviewer() {
+	if at, ok := b.CheckedAt(); ok {
 		it.Review = b.Review
-	}
-	if !b.IsOverdue {
-		it.CheckedAt = b.Seen.At
+		it.CheckedAt = at
 	}
 	if r.closed || r.f.stopped.Load() {
 		it.Err = ingest.ErrUnavailable

@@ -68,7 +68,6 @@ type pendingBatch struct {
 	waiters       []waiter
 	seen          Seen
 	reviewed      []reviewed
-	isOverdue     bool
 	draws         []*draw
 	topics        *pendingTopics // nil if Flush has no reason to wait for the batch
 	heldTopics    []string       // see Interest.Hold
@@ -140,8 +139,10 @@ func (c *collector) append(ctx context.Context, from *Sender, p *partition, r *b
 	}
 	b := p.open
 	if from.Reviewer != nil && !c.acc.cfg.Journal.IsLocal() {
+		if len(b.reviewed) == 0 {
+			b.seen = c.acc.cfg.Journal.Seen(p.id)
+		}
 		b.reviewed = append(b.reviewed, reviewed{Reviewer: from.Reviewer, topic: from.Topic, index: int32(len(b.waiters)), isOverdue: from.IsOverdue})
-		b.isOverdue = b.isOverdue || from.IsOverdue
 	}
 	b.waiters = append(b.waiters, waiter{completion, seq})
 	isRetained := r.IsRetained()
@@ -243,7 +244,6 @@ func (c *collector) begin(p *partition, clock clockMark) error {
 	b.codec = p.config.Codec
 	b.partition = p
 	b.acks = p.config.Acks
-	b.seen = c.acc.cfg.Journal.Seen(p.id)
 	b.clock = clock
 	b.producer = c.clocks.batchProducer(clock)
 	if clock.unset {
@@ -320,7 +320,6 @@ func (c *collector) release(b *pendingBatch) {
 	b.heldTopics = nil
 	b.bytes = 0
 	b.hasRetained = false
-	b.isOverdue = false
 	if cap(b.waiters) > maxReusedWaiters {
 		b.waiters = nil
 	}

@@ -51,9 +51,7 @@ type Batch struct {
 	BaseOffset int64
 	Err        error
 
-	Seen      Seen // zero if the journal is local
-	IsOverdue bool // some record has Sender.IsOverdue
-
+	seen      Seen // valid if there are reviewed records
 	reviewed  []reviewed
 	withdrawn int // how many of them have been withdrawn
 }

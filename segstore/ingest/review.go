@@ -19,7 +19,7 @@ type Reviewer interface {
 
 // Wait describes what has happened to a record on its way to the leader.
 type Wait struct {
-	Since time.Time // when its batch was opened
+	Since time.Time // see Seen.At
 
 	IsDelayed bool // it has waited for so long that a device may have given up on it
 	IsStalled bool // an error has delayed it for several seconds
@@ -43,9 +43,9 @@ const (
 )
 
 // ErrWithdrawn is the result of a withdrawn record. A leader may have it from an earlier attempt.
-var ErrWithdrawn = fmt.Errorf("%w: its leader was not reached in time", ErrUnavailable)
+var ErrWithdrawn = fmt.Errorf("%w: it has waited for so long that it may be outdated", ErrUnavailable)
 
-// Seen is how far this gateway had seen a partition's log when it opened a batch. Other gateways' records from there on
+// Seen is how far this gateway had seen a partition's log when a batch got its first record with a Reviewer. Other gateways' records from there on
 // count as newer than those of the batch, since no clock can be trusted to order them. An offset is -1 if it is unknown.
 type Seen struct {
 	At          time.Time
@@ -76,20 +76,26 @@ func (b *Batch) Topics() iter.Seq2[string, int64] {
 
 func (b *Batch) newerFrom(r *reviewed) int64 {
 	if r.isOverdue {
-		return b.Seen.BeforeLapse
+		return b.seen.BeforeLapse
 	}
-	return b.Seen.End
+	return b.seen.End
 }
 
-// HasReviewer reports whether any of the records has one.
-func (b *Batch) HasReviewer() bool { return len(b.reviewed) > 0 }
+// CheckedAt returns when the records were known to be newer than those of the site. That is the zero time if one is
+// overdue. ok is false if none has a Reviewer.
+func (b *Batch) CheckedAt() (at time.Time, ok bool) {
+	if slices.ContainsFunc(b.reviewed, func(r reviewed) bool { return r.isOverdue }) {
+		return time.Time{}, true
+	}
+	return b.seen.At, len(b.reviewed) > 0
+}
 
 // Review consults the batch's Reviewers. latest has the offset of the last record that other gateways have stored on
 // each topic; it is nil unless w.IsInterrupted is set.
 //
 // If a verdict changes, Review returns a new batch with the remaining records, and their count. Data is not modified.
 func (b *Batch) Review(w Wait, latest map[string]int64) (rest []byte, records int32, changed bool) {
-	w.Since = b.Seen.At
+	w.Since = b.seen.At
 	for i := range b.reviewed {
 		r := &b.reviewed[i]
 		if r.verdict != Send {

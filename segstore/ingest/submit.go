@@ -128,8 +128,7 @@ func (c *collector) takeBatches(g *group) {
 		s.topics = b.topics
 		b.topics = nil
 		s.reviewed, b.reviewed = b.reviewed, s.reviewed
-		s.Seen = b.seen
-		s.IsOverdue = b.isOverdue
+		s.seen = b.seen
 		c.hold(s.partition, batchOverhead)
 		c.lastNumber++
 		s.number = c.lastNumber

@@ -23,18 +23,14 @@ const (
 type ReadIndex struct {
 	End     metadata.LogEnd // they all precede it, but so may some that are not committed
 	IsLocal bool            // the local replica has them on disk, although it may not know yet that they are committed
-
-	Best     ReadResult      // the response with the highest high watermark
-	BestFrom metadata.NodeID // metadata.NoNode if there was none
 }
 
 // ReadIndex asks the other replicas of a partition for the ends of their logs, like its namesake in Raft (thesis,
 // section 6.4). It writes nothing, and needs no leader if the local replica has all records.
 //
 // It keeps asking until enough replicas have responded. If ctx is canceled first, it returns an error that wraps
-// [ErrUnreachable], along with the best response so far.
-func (m *Manager) ReadIndex(ctx context.Context, id metadata.PartitionID) (index ReadIndex, err error) {
-	index.BestFrom = metadata.NoNode
+// [ErrUnreachable]. onResponse is called for each response, unless it is nil.
+func (m *Manager) ReadIndex(ctx context.Context, id metadata.PartitionID, onResponse func(metadata.NodeID, *ReadResult)) (index ReadIndex, err error) {
 	responses := map[metadata.NodeID]ReadResult{}
 	isAsked := map[metadata.NodeID]bool{}
 	arrivals := make(chan endResponse, metadata.MaxMembers)
@@ -54,9 +50,8 @@ func (m *Manager) ReadIndex(ctx context.Context, id metadata.PartitionID) (index
 				continue
 			}
 			responses[r.from] = r.ReadResult
-			if r.HighWatermark >= index.Best.HighWatermark {
-				index.Best = r.ReadResult
-				index.BestFrom = r.from
+			if onResponse != nil {
+				onResponse(r.from, &r.ReadResult)
 			}
 		case <-ctx.Done():
 			return index, fmt.Errorf("%s: %w from enough of its replicas", id, ErrUnreachable)

@@ -96,7 +96,7 @@ func (u *unread) read() (isComplete bool) {
 // AwaitCurrent waits until this gateway's disk has all values that were acknowledged before the call. It asks the
 // other gateways, because this one may not know that it has fallen behind. If ctx is canceled first, it returns an error.
 func (t *Table) AwaitCurrent(ctx context.Context) error {
-	index, err := t.c.Replicas.ReadIndex(ctx, t.id)
+	index, err := t.c.Replicas.ReadIndex(ctx, t.id, nil)
 	if err != nil || index.IsLocal {
 		return err
 	}

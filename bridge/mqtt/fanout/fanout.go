@@ -40,7 +40,7 @@ type Refresher interface {
 // Verifier is a Log that can fall behind its site without knowing it. *sitelog.Log implements it and documents the methods.
 type Verifier interface {
 	Verify() <-chan struct{}
-	IsVerified() bool
+	VerifiedUntil() time.Time
 }
 
 // Retained is the index of retained messages, which holds the latest one for each topic.

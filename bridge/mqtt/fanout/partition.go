@@ -1,7 +1,6 @@
 package fanout
 
 import (
-	"math"
 	"slices"
 	"time"
 
@@ -26,7 +25,7 @@ type partition struct {
 	backoff   *time.Timer        // backoff before the next attempt to read the log; nil if it is readable
 
 	waiters     []offsetWaiter
-	isVerifying bool // see awaitVerified
+	isVerifying bool // see deliverWhenVerified
 }
 
 // offsetWaiter is a subscription that is waiting for the live tail to reach an offset, at which point all
@@ -35,6 +34,7 @@ type offsetWaiter struct {
 	sub    *subscription
 	offset int64
 	done   chan struct{} // closed when the offset is reached; if nil, deliverLate is called instead
+	since  time.Time     // when it began to wait; set while offset is unverified
 }
 
 // open returns the state of a partition, and starts its live tail if it has no readers yet. f.mu must be
@@ -77,57 +77,9 @@ func (p *partition) whenReached(sub *subscription, offset int64) <-chan struct{}
 	if p.live.next.Load() >= offset {
 		close(done)
 	} else {
-		p.waiters = append(p.waiters, offsetWaiter{sub, offset, done})
+		p.waiters = append(p.waiters, offsetWaiter{sub: sub, offset: offset, done: done})
 	}
 	return done
-}
-
-// isVerified reports whether this gateway knows of all the partition's acknowledged records. Otherwise the site may have
-// replaced its retained messages.
-func (p *partition) isVerified() bool {
-	log, mayLag := p.log.(Verifier)
-	return !mayLag || log.IsVerified()
-}
-
-const (
-	unverified     = math.MaxInt64 // an offsetWaiter.offset that is not known yet
-	verifyInterval = 250 * time.Millisecond
-)
-
-// awaitVerified makes a subscription wait for its retained messages until this gateway has caught up with its site. It
-// receives other messages meanwhile. f.mu must be held.
-func (f *Fanout) awaitVerified(p *partition, sub *subscription) {
-	p.waiters = append(p.waiters, offsetWaiter{sub: sub, offset: unverified})
-	if !p.isVerifying {
-		p.isVerifying = true
-		f.running.Go(func() { f.verify(p) })
-	}
-}
-
-func (f *Fanout) verify(p *partition) {
-	for !p.isVerified() {
-		var again <-chan time.Time
-		done := p.log.(Verifier).Verify()
-		if done == nil { // it has only just tried
-			again = time.After(verifyInterval)
-		}
-		select {
-		case <-done:
-		case <-again:
-		case <-p.done:
-			return
-		}
-	}
-	end := p.log.HighWatermark()
-	f.mu.Lock()
-	p.isVerifying = false
-	for i := range p.waiters {
-		if w := &p.waiters[i]; w.offset == unverified {
-			w.offset = end
-		}
-	}
-	f.mu.Unlock()
-	p.live.wakeWaiters()
 }
 
 // wakeWaiters wakes the waiters whose offsets the live tail has reached.

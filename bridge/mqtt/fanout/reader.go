@@ -310,21 +310,6 @@ func (r *Reader) refresh(ids []metadata.PartitionID, logs []Log) {
 	}
 }
 
-// verifyAll waits for an attempt to verify each log. It takes a second one if the first had begun before a freeze.
-func verifyAll(logs []Verifier) {
-	for range 2 {
-		var pending []<-chan struct{}
-		for _, log := range logs {
-			if done := log.Verify(); done != nil {
-				pending = append(pending, done)
-			}
-		}
-		for _, done := range pending {
-			<-done
-		}
-	}
-}
-
 // EndRequest marks the end of the Subscribe calls for one packet.
 func (r *Reader) EndRequest() { r.refreshed = nil }
 

@@ -71,8 +71,8 @@ func (s *selection) has(m *record.Message) bool {
 }
 
 // selectRetained selects the retained messages of the partition only, or of all partitions if only is nil. It
-// omits partitions that are unavailable, not verified or not fully indexed yet; deliverLate is called for those later. The caller must
-// have called Reader.hold and must hold Fanout.mu.
+// omits partitions that are unavailable, not verified or not fully indexed yet; deliverLate is called for those
+// later. The caller must have called Reader.hold and must hold Fanout.mu.
 func (s *subscription) selectRetained(only *partition) *selection {
 	c := &selection{below: map[metadata.PartitionID]int64{}, others: only == nil, renewed: map[string]bool{}}
 	for _, a := range s.unavailable {
@@ -83,10 +83,9 @@ func (s *subscription) selectRetained(only *partition) *selection {
 		next := max(at.next, at.from, p.log.StartOffset()) // the log can't deliver expired records
 		switch {
 		case only != nil && p != only:
-		case !p.isVerified():
+		case only == nil && !p.isVerified():
 			c.below[p.id] = 0
-			p.removeWaiter(s)
-			s.reader.f.awaitVerified(p, s)
+			s.deliverWhenVerified(p)
 		case p.live.next.Load() < next:
 			c.below[p.id] = 0
 			p.removeWaiter(s)

@@ -189,14 +189,6 @@ func (f *Fanout) stopPolling(sub *subscription) {
 	}
 }
 
-// renewRetained delivers the retained messages of a partition that has become available. Without its log, those in the
-// index may have been stale. Fanout.mu must be held.
-func (s *subscription) renewRetained(p *partition) {
-	if s.wantsRetained {
-		s.reader.f.running.Go(func() { s.deliverLate(p) })
-	}
-}
-
 // pollUnavailable retries the unavailable partitions, and adds those that can now be read to their subscriptions.
 func (f *Fanout) pollUnavailable() {
 	logs := map[metadata.PartitionID]Log{}
@@ -235,7 +227,9 @@ func (f *Fanout) pollUnavailable() {
 				s := sub.join(a.id, logs[a.id], start.from)
 				s.reconnectedAt = max(s.reconnectedAt, start.reconnectedAt)
 				sub.reader.begin(s, nil, false)
-				sub.renewRetained(s.partition)
+				if sub.wantsRetained {
+					sub.deliverWhenVerified(s.partition)
+				}
 			}
 			return isFound
 		})

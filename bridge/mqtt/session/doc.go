@@ -39,10 +39,9 @@
 // process therefore writes the sessions of the non-idle clients individually, and then writes the positions
 // of its live tails once on behalf of all idle clients.
 //
-// A will is published only after its entry has won in the table; see will.go.
 // The table's leader publishes the wills of clients that do not reconnect within [ReconnectGrace]. A will stays
-// in its entry until its record is on disk, so another crash may cause it to be published twice, but it is
-// never lost.
+// in its entry until its record is on disk, so another crash may cause it to be published twice. It is discarded only
+// if its client is back first; see will.go.
 //
 // # Unreachable site
 //

@@ -185,9 +185,9 @@ type End struct {
 	Expiry uint32 // as in Client; an MQTT 5 client may change it in its DISCONNECT
 	Will   bool   // the will must be published
 
-	// Stopped means that this gateway is shutting down, or wants the client to reconnect. TakenOver means that the client has made a new
-	// connection to this gateway. In both cases the will is published only if the client does not reconnect,
-	// or if its new connection ends the session. (A will that is waiting out its delay is discarded when the
+	// Stopped means that this gateway is shutting down, or wants the client to reconnect. TakenOver means that
+	// the client has made a new connection to this gateway. In both cases the will is published only if the client does
+	// not reconnect, or if its new connection ends the session. (A will that is waiting out its delay is discarded when the
 	// client connects, even with CleanStart; see MQTT-3.1.2-8.)
 	Stopped, TakenOver bool
 

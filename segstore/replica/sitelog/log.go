@@ -43,7 +43,7 @@ type Log struct {
 	nextRefresh chan struct{}   // shared by callers of Refresh whose request has not been sent yet; nil if there are none
 	remoteEnd   int64           // end offset of the replica that responded to the last Refresh, or -1 if none did
 	verifiedAt  time.Time       // when the last completed Verify requests were sent
-	isVerified  bool            // they succeeded
+	confirmedAt time.Time       // the same, for the last ones that succeeded
 	verifiedEnd metadata.LogEnd // see replica.ReadIndex
 	verifying   chan struct{}   // closed when the Verify requests in flight complete; nil if there are none
 }

@@ -14,7 +14,7 @@ import (
 // slowest supported link.
 const refreshTimeout = 2 * time.Second
 
-// Refresh brings the high watermark up to date, like ReadIndex in Raft (thesis, section 6.4). Followers learn
+// Refresh brings the high watermark up to date. Followers learn
 // the high watermark only after the producer has been acknowledged, so without Refresh a client might not be
 // able to read its own writes.
 //
@@ -142,16 +142,18 @@ func (l *Log) refreshFrom(ctx context.Context, n metadata.NodeID) bool {
 	if err != nil || len(resp.Partitions) != 1 || resp.Partitions[0].Err != nil {
 		return false
 	}
-	l.HighWatermark() // picks up the local high watermark, which may have moved in the meantime
+	l.advanceTo(n, &resp.Partitions[0])
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.remoteEnd = resp.Partitions[0].End.Offset
-	l.advance(n, &resp.Partitions[0])
 	return true
 }
 
-// advance raises the high watermark to the one in the response of gateway n. l.mu must be held.
-func (l *Log) advance(n metadata.NodeID, result *replica.ReadResult) {
+// advanceTo raises the high watermark to the one in the response of gateway n.
+func (l *Log) advanceTo(n metadata.NodeID, result *replica.ReadResult) {
+	l.HighWatermark() // picks up the local high watermark, which may have moved in the meantime
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	delete(l.avoided, n)
 	if result.HighWatermark > l.hw {
 		l.noteRemoteCommit(result)
@@ -195,17 +197,24 @@ func (l *Log) Verify() <-chan struct{} {
 	return l.verifying
 }
 
-// IsVerified reports whether the last attempt of [Log.Verify] succeeded, there was no lapse since, and the high watermark
-// can be trusted. If not, the site may have acknowledged records that this gateway's readers can't see.
-func (l *Log) IsVerified() bool {
+// VerifiedUntil returns a time such that the high watermark covers the records that were acknowledged before it, according
+// to [Log.Verify]. The time is zero after a lapse, and while the high watermark can't be trusted.
+func (l *Log) VerifiedUntil() time.Time {
 	lapse, _ := l.cfg.Replicas.LastLapse()
 	isOnlyReplica := l.isOnlyReplica()
 	state := l.cfg.Replicas.Image().Partition(l.id)
 	l.HighWatermark()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	isFresh := l.isVerified && !l.verifiedAt.Before(lapse)
-	return (isFresh || isOnlyReplica) && (state == nil || l.hw >= l.doubtfulEnd(state))
+	switch {
+	case state != nil && l.hw < l.doubtfulEnd(state):
+		return time.Time{}
+	case isOnlyReplica:
+		return time.Now().Add(verifyTTL)
+	case l.confirmedAt.IsZero() || l.confirmedAt.Before(lapse):
+		return time.Time{}
+	}
+	return l.confirmedAt.Add(verifyTTL)
 }
 
 // doubtfulEnd returns the end of the records that may be acknowledged although no working leader says so: those of a
@@ -233,19 +242,26 @@ func (l *Log) isOnlyReplica() bool {
 func (l *Log) startVerifying() {
 	began := time.Now() // the process may freeze again before the response arrives
 	done := make(chan struct{})
-	running := l.cfg.Replicas.Go(func(ctx context.Context) {
-		ctx, cancel := context.WithTimeout(ctx, verifyTimeout)
-		defer cancel()
-		index, err := l.cfg.Replicas.ReadIndex(ctx, l.id)
-		l.HighWatermark() // picks up the local high watermark, which may have moved in the meantime
+	release := sync.OnceFunc(func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.advance(index.BestFrom, &index.Best)
-		l.isVerified = err == nil
-		l.verifiedEnd = index.End
 		l.verifiedAt = began
 		l.verifying = nil
 		close(done)
+	})
+	running := l.cfg.Replicas.Go(func(ctx context.Context) {
+		// Callers wait only briefly, but over a slow link the result is still worth having.
+		defer time.AfterFunc(verifyTimeout, release).Stop()
+		defer release()
+		ctx, cancel := context.WithTimeout(ctx, 2*refreshTimeout)
+		defer cancel()
+		index, err := l.cfg.Replicas.ReadIndex(ctx, l.id, l.advanceTo)
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if err == nil && began.After(l.confirmedAt) {
+			l.confirmedAt = began
+			l.verifiedEnd = index.End
+		}
 	})
 	if running {
 		l.verifying = done

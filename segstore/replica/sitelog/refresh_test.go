@@ -116,7 +116,7 @@ func TestVerifyAfterCut(t *testing.T) {
 			verify := func() bool {
 				time.Sleep(verifyTTL)
 				<-log.Verify()
-				return log.IsVerified()
+				return log.VerifiedUntil().After(time.Now())
 			}
 			if !verify() {
 				t.Errorf("leader=%t: not verified before the cut", isLeader)
@@ -133,6 +133,27 @@ func TestVerifyAfterCut(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The other gateway responds only after the callers of Verify have gone on, as it does over a slow link.
+func TestVerifyTakesLateResponse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 2, 1, 2)
+		site.produce(p, 1)
+		leader := site.state(p).Leader
+		log := site.open(leader, p)
+		site.CutSilently(site.Gateways[2-leader])
+		began := time.Now()
+		<-log.Verify()
+		if until := log.VerifiedUntil(); !until.IsZero() {
+			t.Errorf("verified until %v without a response", until)
+		}
+		site.Reconnect(site.Gateways[2-leader])
+		synctest.Sleep(time.Second)
+		if until := log.VerifiedUntil(); !until.After(began) {
+			t.Errorf("verified until %v, want after the call at %v", until, began)
+		}
+	})
 }
 
 // The leader fails right after acknowledging a record, so the follower that responds does not know that the

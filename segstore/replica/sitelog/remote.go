@@ -41,7 +41,7 @@ type Replicas interface {
 	LastLate(p metadata.PartitionID) replica.OffsetRange
 	IsThawing() bool
 	LastLapse() (noticedAt time.Time, isRecent bool)
-	ReadIndex(context.Context, metadata.PartitionID) (replica.ReadIndex, error)
+	ReadIndex(context.Context, metadata.PartitionID, func(metadata.NodeID, *replica.ReadResult)) (replica.ReadIndex, error)
 	SetReaders(replica.Readers)
 	Go(func(context.Context)) bool
 }
