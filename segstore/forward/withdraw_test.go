@@ -1,13 +1,14 @@
 package forward
 
 import (
-	"cistern/segstore/ingest"
 	"fmt"
 	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"cistern/segstore/ingest"
 )
 
 // withdrawer is a Completion that withdraws its records as soon as one is stalled.

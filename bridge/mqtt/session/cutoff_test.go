@@ -1,12 +1,13 @@
 package session
 
 import (
-	"cistern/gossip/base/await"
 	"errors"
 	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"cistern/gossip/base/await"
 )
 
 // A gateway is cut off, and its device's connection times out there. What becomes of the will depends on the device.
