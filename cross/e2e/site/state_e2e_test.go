@@ -3,6 +3,7 @@
 package site
 
 import (
+	"maps"
 	"slices"
 	"testing"
 
@@ -37,7 +38,13 @@ func TestOldStateDoesNotReturn(t *testing.T) {
 			must(t, begin(s, victim))
 			press.Publish("press/state", 1, true, "running")
 			meter.Publish("meter/state", 0, true, "old")
-			meter.Publish("meter/reading", 0, false, "only")
+			want := map[string]string{"press/state": "stopped", "meter/state": "new", "lathe/state": "turning",
+				"press/status": "online", "meter/status": "online"}
+			wantUpstream := maps.Clone(want)
+			if name == "cut" { // a frozen gateway may close the connection without reading it
+				meter.Publish("meter/reading", 0, false, "only")
+				wantUpstream["meter/reading"] = "only"
+			}
 			stays := lathe.Publish("lathe/state", 1, true, "turning")
 			awaitState(t, other, "the gateway in no ISR", func(d *api.Document) bool {
 				return !slices.ContainsFunc(Partitions(d), func(p api.Partition) bool { return slices.Contains(p.ISR, victim.Gateway.Name) })
@@ -50,17 +57,12 @@ func TestOldStateDoesNotReturn(t *testing.T) {
 
 			await.True(t, func() bool { return !press.IsConnectionOpen() && !meter.IsConnectionOpen() }, "the old connections to be closed")
 			awaitToken(t, stays)
-			want := map[string]string{"press/state": "stopped", "meter/state": "new", "lathe/state": "turning",
-				"press/status": "online", "meter/status": "online"}
-			poll(t, func() bool {
-				return lastUpstream(t, s)["meter/reading"] != ""
-			}, "the reading that has waited to reach Kafka")
+			poll(t, func() bool { return len(lastUpstream(t, s)) == len(wantUpstream) }, "each topic to reach Kafka")
 			awaitIdle(t, s)
 			for _, g := range s.Gateways {
 				s.expectRetained(t, g, "#", want)
 			}
-			want["meter/reading"] = "only"
-			if diff := cmp.Diff(want, lastUpstream(t, s)); diff != "" {
+			if diff := cmp.Diff(wantUpstream, lastUpstream(t, s)); diff != "" {
 				t.Errorf("the last record of each topic in Kafka (-want +got):\n%s", diff)
 			}
 		})
