@@ -272,6 +272,24 @@ func TestDevicesOfALostGateway(t *testing.T) {
 	}
 }
 
+// A device moves away from a frozen gateway, and later says goodbye. Only then does the first gateway see its connection end.
+func TestLateEndOfAnOldConnection(t *testing.T) {
+	inSite(t, "frozen", func(s *site) {
+		old := sensor(s.a, "press")
+		s.pass(time.Hour)
+		delete(s.rosters, "a")
+		moved := sensor(s.b, "press")
+		s.pass(10 * time.Second)
+		s.b.Disconnect(moved, End{Reason: "clean disconnect", Expected: true})
+		s.pass(10 * time.Second)
+		s.a.Disconnect(old, End{Reason: "connection lost"})
+		s.rosters["a"] = s.a
+		s.pass(time.Minute)
+		s.wantMissing()
+		s.wantOffline("press: expected, clean disconnect")
+	})
+}
+
 func TestSleepingDevice(t *testing.T) {
 	for _, how := range []End{goodbye, lost} {
 		inSite(t, how.Reason, func(s *site) {

@@ -149,8 +149,8 @@ func (r *Roster) mergeEntry(sender string, isSenior bool, theirs *Entry) {
 		knowsTheEnd := ours.Presumed && !theirs.Presumed
 		areBothRestored := ours.Restored && theirs.Restored
 		take = knowsTheEnd || areBothRestored
-	default:
-		take = theirs.Seen > ours.Seen
+	default: // not by Seen: a gateway that was frozen or cut off learns late that a connection has ended
+		take = theirs.Since > ours.Since
 	}
 	if !take || (theirs.Restored && !isSenior) { // see dropRestored
 		r.inherit(theirs)
