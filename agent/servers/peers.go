@@ -56,6 +56,8 @@ func (p *peers) WasOutOfTouch(since time.Time) bool {
 	return isRecent && lapse.After(since)
 }
 
+func (p *peers) IsCutOff() bool { return p.site.Replicas.IsCutOff() }
+
 func (p *peers) IsAvailable(id metadata.PartitionID) bool {
 	stream, ok := p.site.Stream(id.Stream)
 	return !ok || p.site.Forward.CheckAvailable(id, stream.Acks) == nil

@@ -58,10 +58,12 @@ type setup struct {
 // fakeSite is a Site whose other gateways do nothing.
 type fakeSite struct {
 	wasDisconnected bool
+	isCutOff        bool
 	availableAt     time.Time
 }
 
 func (s fakeSite) WasOutOfTouch(time.Time) bool          { return s.wasDisconnected }
+func (s fakeSite) IsCutOff() bool                        { return s.isCutOff }
 func (s fakeSite) IsAvailable(metadata.PartitionID) bool { return !time.Now().Before(s.availableAt) }
 func (fakeSite) Relay([]record.Unstored)                 {}
 func (fakeSite) TrackVIP(netip.AddrPort, uint16, bool)   {}

@@ -30,7 +30,7 @@ import (
 const maxKeyAttempts = 3
 
 // acquireSession makes c the only connection with its session key, and returns the stored session, or nil if the
-// session is new. Any error is a *packet.Error.
+// session is new. Any error is a *packet.Error, or errEnded if the client is gone.
 func (c *conn) acquireSession(ctx context.Context, p *packet.Connect) (s *session.State, err error) {
 	var lost []session.KeyUse
 	for range maxKeyAttempts {
@@ -47,6 +47,9 @@ func (c *conn) acquireSession(ctx context.Context, p *packet.Connect) (s *sessio
 	}
 	if perr, ok := errors.AsType[*packet.Error](err); ok {
 		return nil, perr
+	}
+	if errors.Is(err, session.ErrAbandoned) {
+		return nil, errEnded
 	}
 	if errors.Is(err, session.ErrUnavailable) { // the client may try another gateway
 		return nil, &packet.Error{Reason: packet.ServerUnavailable, Detail: err.Error()}

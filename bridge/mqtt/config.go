@@ -98,6 +98,8 @@ type Site interface {
 	// WasOutOfTouch reports whether this gateway has been frozen or cut off from them since the given time, and so
 	// recently that what clients sent then may still arrive.
 	WasOutOfTouch(since time.Time) bool
+	// IsCutOff reports whether this gateway has lost the majority of its site.
+	IsCutOff() bool
 	// IsAvailable reports whether a partition has the leader and replicas that it needs to acknowledge records.
 	IsAvailable(metadata.PartitionID) bool
 	// Relay passes messages that a full disk has rejected to their [Server.DeliverUnstored].

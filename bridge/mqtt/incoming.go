@@ -103,7 +103,9 @@ func (c *conn) checkNotMoved() error {
 		return nil
 	}
 	if err := c.saveWithin(saveTimeout); err != nil {
-		return &packet.Error{Reason: packet.ServerBusy, Detail: "its QoS 2 messages were read late, and it may have sent them to another gateway: " + err.Error()}
+		c.withdrawn.Store(true) // the client is not at fault
+		c.end(packet.ServerBusy, "its QoS 2 messages were read late, and it may have sent them to another gateway")
+		return errEnded
 	}
 	c.clock.overdueReads = 0
 	return nil

@@ -310,7 +310,10 @@ func (c *conn) publishEarly(d *destination, r *batch.Record) {
 	// QoS 1 and 2 messages wait for their commit, so this one could overtake any that the client has published since
 	// the topic's last QoS 0 message. The fan-out then holds it back, and subscribers get it from the log.
 	mayOvertake := d.reliableBefore != c.reliableCount
-	c.s.fanout.PublishEarly(d.partition, d.topic, r, mayOvertake)
+	// What arrives late from a cut that has ended may be older than what subscribers have received from the site since.
+	site := c.s.config.Site
+	mayBeOutdated := c.clock.overdueReads > 0 && site != nil && !site.IsCutOff()
+	c.s.fanout.PublishEarly(d.partition, d.topic, r, mayOvertake || mayBeOutdated)
 	d.reliableBefore = c.reliableCount
 }
 

@@ -24,9 +24,8 @@ func (c *conn) openSession(ctx context.Context, p *packet.Connect) (*session.Sta
 	client := &session.Client{
 		Key: c.sessionKey, Owner: c.owner(), MayUseSession: c.mayUseSession, CleanStart: p.CleanStart, Expiry: expiryOf(p), Will: willOf(p),
 		OnlyResumes: c.hasNoPermissions(), TookOver: c.keepsIDUntil.Load() != 0,
-		TakenOver: func() { c.end(packet.SessionTakenOver, "the client has connected to another gateway") },
-		Evict:     func() { c.Evict("sessions") },
-		Idle:      c.isSessionIdle, State: c.state,
+		HasGivenUp: c.hasGivenUp, TakenOver: c.takenOverBySite, Evict: func() { c.Evict("sessions") },
+		Idle: c.isSessionIdle, State: c.state,
 	}
 	s, err := c.s.sessions.Open(ctx, client)
 	if err != nil {

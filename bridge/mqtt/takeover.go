@@ -68,6 +68,15 @@ func (c *conn) takeOver(ctx context.Context, old *conn) {
 	old.end(packet.SessionTakenOver, "another connection uses this client id")
 }
 
+// takenOverBySite implements session.Client.TakenOver.
+func (c *conn) takenOverBySite(hasMoved bool) {
+	reason := "the site presumed the client gone while its gateway was out of touch"
+	if hasMoved {
+		reason = "the client has connected to another gateway"
+	}
+	c.end(packet.SessionTakenOver, reason)
+}
+
 // keepID makes the next connection with c's client ID wait; see session.TakeoverDelay.
 func (c *conn) keepID() {
 	c.keepsIDUntil.Store(int64(time.Since(c.s.startTime) + c.s.limits.TakeoverDelay))

@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -124,10 +125,51 @@ func TestSharedClientIDAtAnotherGatewayIsReported(t *testing.T) {
 	for range minOccurrences {
 		c := g.connect(packet.V311, "dev")
 		store.mu.Lock()
-		store.last.TakenOver()
+		store.last.TakenOver(true)
 		store.mu.Unlock()
 		c.expectClosed()
 		c.nc.Close()
 	}
 	g.expectProblem(problem.Problem{Kind: problem.ClientIDShared, Client: "dev"})
+}
+
+// heldSessions reports whether each client has given up, once the test lets its Open go on.
+type heldSessions struct {
+	session.Store
+	proceed    chan struct{}
+	hasGivenUp chan bool
+}
+
+func (s *heldSessions) Open(ctx context.Context, c *session.Client) (*session.State, error) {
+	for range s.proceed {
+		s.hasGivenUp <- c.HasGivenUp()
+	}
+	return s.Store.Open(ctx, c)
+}
+
+// A client that closes its connection has given up only if it has sent nothing but its CONNECT.
+func TestClientGivesUpConnecting(t *testing.T) {
+	for _, hasPublished := range []bool{false, true} {
+		store := &heldSessions{Store: &session.Memory{}, proceed: make(chan struct{}), hasGivenUp: make(chan bool)}
+		hasGivenUp := func() bool {
+			store.proceed <- struct{}{}
+			return <-store.hasGivenUp
+		}
+		g := start(t, func(c *setup) { c.Sessions = store })
+		c := g.dial(packet.V311)
+		c.write((&packet.Connect{Version: packet.V311, CleanStart: true, ClientID: []byte("dev")}).AppendTo(nil))
+		if hasGivenUp() {
+			t.Error("a client that waits for its CONNACK has given up")
+		}
+		if hasPublished {
+			c.publish("dev/state", 0, 0)
+		}
+		c.nc.Close()
+		if !hasPublished {
+			await.True(t, hasGivenUp, "the closed connection to be noticed")
+		} else if hasGivenUp() {
+			t.Error("a client has given up, although its message is waiting")
+		}
+		close(store.proceed)
+	}
 }

@@ -106,6 +106,13 @@ func (m *Manager) SetCutOff(isCutOff bool) {
 	l.isCutOff = isCutOff
 }
 
+// IsCutOff returns what was last passed to SetCutOff.
+func (m *Manager) IsCutOff() bool {
+	m.lapses.mu.Lock()
+	defer m.lapses.mu.Unlock()
+	return m.lapses.isCutOff
+}
+
 // noteFenced must be called before a new image takes effect, so that no batch reaches a new leader unchecked. m.mu
 // must be held.
 func (m *Manager) noteFenced(image *metadata.Image) {

@@ -45,6 +45,82 @@ func TestWillAtCutOffGateway(t *testing.T) {
 	}
 }
 
+// A gateway is cut off for so long that the site publishes its dead device's will. It does not publish the will again.
+func TestWillIsPublishedOnceWithoutSession(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		st := s.stores[0]
+		d := s.device("press", 0).withWill("offline", 0)
+		d.connect(st)
+		time.Sleep(time.Second)
+		st.cut()
+		d.leave(End{Will: true})
+		time.Sleep(2 * ReconnectGrace)
+		s.wantWills("offline")
+		st.heal()
+		time.Sleep(time.Minute)
+		s.wantWills("offline")
+	})
+}
+
+// A device tries its gateway once more during a cut, and moves on while that one still waits to store its will. The
+// session that it has at the other gateway stays its session.
+func TestAttemptAtCutOffGatewayDoesNotWin(t *testing.T) {
+	for name, cut := range map[string]time.Duration{"the cut ends during the attempt": 0, "the cut ends later": time.Minute} {
+		t.Run(name, func(t *testing.T) {
+			inSite(t, func(t *testing.T, s *site) {
+				st := s.stores[0]
+				d := s.device("press", 3600).withWill("offline", 0)
+				d.connect(st)
+				time.Sleep(time.Second)
+				st.cut()
+				s.delay = time.Hour
+				d.leave(End{Will: true, HeardAt: time.Now()})
+				attempt := d.Client
+				attempt.TakenOver = func(bool) {}
+				go func() {
+					if found, err := st.Open(t.Context(), &attempt); err == nil {
+						st.Close(attempt.Key, End{State: found, Expiry: attempt.Expiry, Will: true})
+					}
+				}()
+				synctest.Sleep(time.Second)
+				d.connect(s.stores[1])
+				d.subscribe("press/set")
+				time.Sleep(cut)
+				st.heal()
+				time.Sleep(time.Minute)
+				if d.conn.hasEnded() {
+					t.Fatal("the device was disconnected from its new gateway")
+				}
+				if found := d.connect(s.stores[2]); found == nil || len(found.Subscriptions) != 1 {
+					t.Errorf("got %+v, want the session with its subscription", found)
+				}
+			})
+		})
+	}
+}
+
+// A gateway reads a CONNECT only after a freeze, when the device has given up and connected elsewhere.
+func TestAbandonedConnectChangesNothing(t *testing.T) {
+	for name, expiry := range map[string]uint32{"with a session": 3600, "with only a will": 0} {
+		t.Run(name, func(t *testing.T) {
+			inSite(t, func(t *testing.T, s *site) {
+				d := s.device("press", expiry).withWill("offline", 0)
+				d.connect(s.stores[1])
+				attempt := d.Client
+				attempt.HasGivenUp = func() bool { return true }
+				if _, err := s.stores[0].Open(t.Context(), &attempt); !errors.Is(err, ErrAbandoned) {
+					t.Fatalf("got %v, want ErrAbandoned", err)
+				}
+				time.Sleep(time.Minute)
+				s.wantWills()
+				if d.conn.hasEnded() {
+					t.Error("the device was disconnected from its new gateway")
+				}
+			})
+		})
+	}
+}
+
 // A gateway that has only lost the link to the others is not declared dead, but can't store its client's will either.
 func TestSitePublishesOverdueWill(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
@@ -82,6 +158,26 @@ func TestConnectWaitsForWill(t *testing.T) {
 		time.Sleep(time.Minute)
 		s.wantWills("offline")
 	})
+}
+
+// A device drops its connection and is at another gateway a moment later. Whichever of the two is faster, the device stays
+// connected, and its will is published at most once.
+func TestQuickMoveIsNotDisturbed(t *testing.T) {
+	for pause := time.Duration(0); pause < 40*time.Millisecond; pause += time.Millisecond {
+		inSite(t, func(t *testing.T, s *site) {
+			d := s.device("press", 3600).withWill("offline", 0)
+			d.connect(s.stores[0])
+			time.Sleep(time.Second)
+			s.delay = 20 * time.Millisecond
+			d.leave(End{Will: true})
+			time.Sleep(pause)
+			d.connect(s.stores[1])
+			time.Sleep(time.Minute)
+			if wills := s.attempts.Load(); wills > 1 || d.conn.hasEnded() {
+				t.Errorf("after %v: %d wills, disconnected: %t", pause, wills, d.conn.hasEnded())
+			}
+		})
+	}
 }
 
 // A device connects to a gateway that can't tell the site yet, and the will of its previous connection is published. The device

@@ -191,6 +191,9 @@ func (d *Durable) adopt(e *entry) {
 			e.State = nil
 		}
 	}
+	if e.State == nil && e.Will != nil { // or the gateway would publish the will again, should it come back
+		e.Expiry = uint32(tombstoneTTL / time.Second)
+	}
 	e.version = version{opened: e.opened + 1}
 	e.Process = d.process
 	e.Connected = false

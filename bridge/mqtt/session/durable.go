@@ -230,47 +230,54 @@ func (d *Durable) handleChange(key string) {
 		d.loadProcess(key)
 		return
 	}
-	if conn := d.reconcile(key); conn != nil {
-		conn.TakenOver()
+	if conn, hasMoved := d.reconcile(key); conn != nil {
+		conn.TakenOver(hasMoved)
 	}
 	d.publishIfClaimed(key)
 }
 
 // reconcile reconciles a client's entry in the table with this gateway's. If the local connection must be
 // closed, it returns that connection.
-func (d *Durable) reconcile(id string) (toClose *Client) {
+func (d *Durable) reconcile(id string) (toClose *Client, hasMoved bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.indexKey(id)
-	e, ok := d.stored(id)
+	e, _ := d.stored(id)
 	cl := d.clients[id]
 	if cl != nil && cl.conn != nil {
-		return d.reconcileConnected(cl, e)
+		toClose = d.reconcileConnected(cl, e)
+		return toClose, toClose != nil && !cl.isAdoptedBy(cl.successor)
 	}
+	d.reconcileOffline(id, cl, e)
+	return nil, false
+}
+
+// reconcileOffline implements reconcile for a client that is not connected to this gateway. cl and e may be nil. d.mu must be
+// held.
+func (d *Durable) reconcileOffline(id string, cl *client, e *entry) {
 	switch {
-	case !ok:
+	case e == nil:
 		if cl != nil && cl.isClaimingWill() && cl.written == cl.changes { // the claim has lost, and the winner is gone too
 			cl.will = nil
 		}
 		delete(d.due, id)
-		return nil
+		return
 	case cl != nil && !cl.entry.isReplacedBy(e):
-		return nil
+		return
 	case cl != nil && cl.isPublishingWill(): // a handover lets the client publish, so it has to wait for the result
 		cl.will.cancel()
-		return nil
+		return
 	}
 	d.clock.observe(max(e.opened, e.EndedAt))
 	if d.disconnectIfOvertaken(id, e) {
-		return nil
+		return
 	}
 	if cl != nil && e.isClaim() && cl.entry.Process == d.process {
 		d.handOver(cl, e, cl.entry.State)
-		return nil
+		return
 	}
 	d.dropClient(id)
 	d.schedule(id, e)
-	return nil
 }
 
 // reconcileConnected implements reconcile for a client that is connected to this gateway. e is nil if the table

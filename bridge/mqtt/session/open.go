@@ -26,23 +26,24 @@ const (
 // ErrUnavailable is returned by Open if another gateway may have a newer version of the client's session.
 var ErrUnavailable = errors.New("this gateway is cut off from its site, or behind it")
 
+// ErrAbandoned is returned by Open if the client no longer waits for its CONNACK. It may have connected to another gateway
+// since, and must not be displaced there.
+var ErrAbandoned = errors.New("the client has given up connecting")
+
 // Open implements Store.
 func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 	if err := chans.Await(ctx, d.ready); err != nil {
-		return nil, err
-	}
-	if err := d.awaitOtherGateway(ctx, c); err != nil {
 		return nil, err
 	}
 	newest, err := d.newest(ctx, c)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
-	d.mu.Lock()
-	old := d.find(c.Key)
-	if newest != nil && (old == nil || old.isOlder(newest.version)) {
-		old = d.preferLocal(c.Key, newest)
+	if err := d.awaitOtherGateway(ctx, c.Key, newest); err != nil {
+		return nil, err
 	}
+	d.mu.Lock()
+	old := d.findAtLeast(c.Key, newest)
 	state := d.validSession(old)
 	if d.isInUse(old) {
 		if err := c.checkOwner(old.Owner, d.isConnected(old)); err != nil {
@@ -50,10 +51,20 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 			return nil, err
 		}
 	}
+	needsEntry := old != nil || c.Will != nil || (c.Expiry > 0 && !c.OnlyResumes)
+	if needsEntry && !d.isStandalone && c.HasGivenUp != nil && c.HasGivenUp() {
+		d.mu.Unlock()
+		return nil, ErrAbandoned
+	}
+	opened := d.nextOpened(old) // before the wait, so that a connection that the client makes meanwhile is newer
 	if d.mustPublishWill(c, old, state) {
 		d.mu.Unlock()
 		d.publishOldWill(ctx, c.Key, old)
 		d.mu.Lock()
+		if e := d.find(c.Key); e != nil && e.Process != d.process && e.opened >= opened {
+			d.mu.Unlock()
+			return nil, ErrAbandoned
+		}
 	}
 	if c.CleanStart {
 		state = nil
@@ -61,12 +72,12 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 	if c.OnlyResumes && state == nil {
 		c.Expiry = 0
 	}
-	if old == nil && c.Expiry == 0 && c.Will == nil {
+	if !needsEntry {
 		d.mu.Unlock()
-		return nil, nil // no entry is needed without a session or a will
+		return nil, nil
 	}
 	unsaved := d.hasUnsavedSubscriptions(c.Key)
-	cl := d.connect(c, old, state)
+	cl := d.connect(c, old, state, opened)
 	if d.isConnectedElsewhere(old) {
 		cl.entry.step = stepClaim
 		handover := make(chan *entry, 1)
@@ -95,12 +106,21 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 	return nil, nil
 }
 
+// findAtLeast is like find, but returns known if the table does not have that entry yet. known may be nil. d.mu must be held.
+func (d *Durable) findAtLeast(key string, known *entry) *entry {
+	e := d.find(key)
+	if known != nil && (e == nil || e.isOlder(known.version)) {
+		return d.preferLocal(key, known)
+	}
+	return e
+}
+
 // awaitOtherGateway waits briefly while another gateway publishes the client's will, or while a connection to one is
 // entitled to keep the client ID; see TakeoverDelay.
-func (d *Durable) awaitOtherGateway(ctx context.Context, c *Client) error {
+func (d *Durable) awaitOtherGateway(ctx context.Context, key string, newest *entry) error {
 	for range d.Timeout(max(TakeoverDelay, handoverTimeout)) / catchUpInterval {
 		d.mu.Lock()
-		e := d.find(c.Key)
+		e := d.findAtLeast(key, newest)
 		isElsewhere := e != nil && e.Process != d.process && !d.isDead(e.Process)
 		mustWait := isElsewhere && (d.isWillDue(e) || d.keepsID(e))
 		d.mu.Unlock()
@@ -220,17 +240,22 @@ func (d *Durable) validSession(e *entry) []byte {
 	return e.State
 }
 
+// nextOpened returns version.opened for a connection that follows the entry old, which may be nil. d.mu must be held.
+func (d *Durable) nextOpened(old *entry) uint64 {
+	if old == nil {
+		return max(1, d.clock.now())
+	}
+	return max(old.opened+1, d.clock.now())
+}
+
 // connect creates the entry for a client that is connecting to this gateway. old is its previous entry, and
 // state is its session, or nil for a new one. d.mu must be held.
-func (d *Durable) connect(c *Client, old *entry, state []byte) *client {
+func (d *Durable) connect(c *Client, old *entry, state []byte, opened uint64) *client {
 	e := entry{Process: d.process, Connected: true, Expiry: c.Expiry, Owner: c.Owner, Will: encodeWill(c.Will), State: state}
 	c.TookOver = c.TookOver || d.isConnectedElsewhere(old)
 	e.TookOver = c.TookOver
-	e.opened = max(1, d.clock.now())
+	e.opened = opened
 	e.Resumed = state != nil
-	if old != nil {
-		e.opened = max(e.opened, old.opened+1)
-	}
 	if cl := d.clients[c.Key]; cl != nil {
 		e.opened = max(e.opened, cl.entry.opened+1)
 	}

@@ -23,7 +23,7 @@ func TestOtherUserIsRejected(t *testing.T) {
 		d.connect(s.stores[0])
 		try := func(st *store, clean bool) error {
 			time.Sleep(time.Second)
-			_, err := st.Open(t.Context(), &Client{Key: "valve", Owner: Owner{User: "eve"}, CleanStart: clean, Expiry: 3600, TakenOver: func() {}, MayUseSession: func(u KeyUse) bool { return u.User == "eve" }})
+			_, err := st.Open(t.Context(), &Client{Key: "valve", Owner: Owner{User: "eve"}, CleanStart: clean, Expiry: 3600, TakenOver: func(bool) {}, MayUseSession: func(u KeyUse) bool { return u.User == "eve" }})
 			return err
 		}
 		for _, state := range []string{"connected", "away"} {

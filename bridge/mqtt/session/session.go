@@ -133,6 +133,10 @@ type Client struct {
 	// session.
 	MayUseSession func(KeyUse) bool
 
+	// HasGivenUp reports whether the client has closed its connection without waiting for the CONNACK. Open calls it
+	// unless it is nil. It must not block.
+	HasGivenUp func() bool
+
 	// OnlyResumes means that the client may resume a session but not create one. If it has none to resume,
 	// Open sets Expiry to 0.
 	OnlyResumes bool
@@ -149,9 +153,9 @@ type Client struct {
 
 	// The following functions may be called from any goroutine until Close returns. They must not block.
 
-	// TakenOver is called when the client has connected to another gateway. It must close the local
-	// connection. Close then hands the session over to the other gateway.
-	TakenOver func()
+	// TakenOver is called when the client has connected to another gateway, or when the site has presumed it
+	// gone. It must close the local connection. Close then hands the session over to the other gateway.
+	TakenOver func(hasMoved bool)
 	// Evict is called when the session has been evicted because its principal uses the most space. It must
 	// close the connection.
 	Evict func()
@@ -213,7 +217,7 @@ type Store interface {
 	//
 	// Before calling Open, the caller must close all of the client's connections to this gateway and call
 	// Close for each. Open returns an [*OwnerError] if the client may not use the session,
-	// [ErrUnavailable], or the error of ctx.
+	// [ErrUnavailable], [ErrAbandoned], or the error of ctx.
 	Open(ctx context.Context, c *Client) (*State, error)
 
 	// Save replaces a connected client's session, and returns once it is on disk. If this gateway crashes,

@@ -179,8 +179,8 @@ func (d *device) connect(st *store) *State {
 	d.t.Helper()
 	conn := &connection{device: d, at: st}
 	c := d.Client
-	c.TakenOver = func() { go conn.end(End{Will: true}) }
-	c.Evict = c.TakenOver
+	c.Evict = func() { go conn.end(End{Will: true}) }
+	c.TakenOver = func(bool) { c.Evict() }
 	c.Idle = func() bool { d.mu.Lock(); defer d.mu.Unlock(); return !d.busy }
 	c.State = conn.session
 	found, err := st.Open(context.Background(), &c)
