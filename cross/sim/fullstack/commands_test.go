@@ -120,7 +120,10 @@ func (s *site) commandStreams() (all []metadata.StreamConfig) {
 // segmentBytes is small, so that segments roll often. But like a real one, a segment must hold any batch, and the
 // receipts of all commands of a run can be in one.
 func (o options) segmentBytes() int64 {
-	if o.hasCommands {
+	switch {
+	case o.hasCommands && o.hasFloor(): // the machines are sent many more
+		return 16 * segstore.MinSegmentBytes
+	case o.hasCommands:
 		return 4 * segstore.MinSegmentBytes
 	}
 	return segstore.MinSegmentBytes
