@@ -22,6 +22,9 @@ func TestLateBatchOfFencedGatewayIsRejected(t *testing.T) {
 	t.Parallel()
 	// Without probes and rebalancing, the leaders stay where they are even on a busy host. A killed process is still fenced at once.
 	s := startSiteWith(t, 3, &Site{toml: Stream(3, 2), rebalanceAfter: "1h", internalTOML: "probe_interval = '1m'\nprobe_timeout = '1m'"})
+	for _, g := range s.Gateways {
+		inHost(t, g.Host, "echo 4096 2000000 4000000 >/proc/sys/net/ipv4/tcp_wmem") // so that the kernel takes all of the late message
+	}
 	topic := readingTopic(0)
 	publish := func(g *Gateway) {
 		c := s.connect(t, g, "sensor")
@@ -33,8 +36,9 @@ func TestLateBatchOfFencedGatewayIsRejected(t *testing.T) {
 	victim := s.Others(leader)[0]
 	publish(victim) // opens its connection to the leader
 
-	// Only the late message is this large, so the gateways don't notice the fault.
-	const lateBytes = 32 << 10
+	// Only the late message is this large, so the gateways don't notice the fault. And the leader allows so much time for
+	// its transfer that it can't reject it for the delay alone.
+	const lateBytes = 700 << 10
 	noise := make([]byte, lateBytes)
 	rand.Read(noise)
 	must(t, s.Net.CutLargeFrames(victim.Host, leader.Host))
