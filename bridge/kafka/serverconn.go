@@ -65,6 +65,7 @@ type ServerConn struct {
 
 	server   *Server
 	number   uint64 // position in accept order, starting at 1
+	openedAt time.Time
 	nc       net.Conn
 	in       *bufio.Reader
 	log      *slog.Logger
@@ -85,6 +86,9 @@ func (c *ServerConn) NetConn() net.Conn { return c.nc }
 // Number returns the connection's sequence number. Connections that were accepted earlier have lower numbers.
 func (c *ServerConn) Number() uint64 { return c.number }
 
+// OpenedAt returns when the connection was accepted.
+func (c *ServerConn) OpenedAt() time.Time { return c.openedAt }
+
 // Close closes the connection. Pending requests get no response.
 func (c *ServerConn) Close() { c.cancel() }
 
@@ -104,7 +108,7 @@ func (c *ServerConn) Go(f func()) { c.work.Go(f) }
 
 func (s *Server) serveConn(ctx context.Context, nc net.Conn, number uint64) {
 	ctx, cancel := context.WithCancel(ctx)
-	c := &ServerConn{server: s, number: number, nc: nc, in: bufio.NewReaderSize(nc, readBufferBytes), ctx: ctx, cancel: cancel}
+	c := &ServerConn{server: s, number: number, openedAt: time.Now(), nc: nc, in: bufio.NewReaderSize(nc, readBufferBytes), ctx: ctx, cancel: cancel}
 	c.log = s.cfg.Logger.With("peer", nc.RemoteAddr())
 	c.responses.init(s.cfg.MaxPending, s.cfg.MaxPendingBytes)
 	stop := context.AfterFunc(ctx, func() { c.responses.close(); nc.Close() })

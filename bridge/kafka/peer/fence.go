@@ -2,6 +2,7 @@ package peer
 
 import (
 	"sync"
+	"time"
 
 	"cistern/bridge/kafka"
 	"cistern/gossip/transport"
@@ -19,10 +20,11 @@ import (
 type fence struct {
 	mu     sync.Mutex
 	newest map[string]*kafka.ServerConn // by the gateway name in the peer's certificate
+	deadAt map[string]time.Time         // when each gateway was last declared dead
 }
 
-// run calls f and returns true, unless the same gateway has already produced on a newer connection. Either
-// way, it closes the older of the two connections. f must not block.
+// run calls f and returns true, unless the same gateway has already produced on a newer connection, or has been
+// declared dead since it opened this one. Either way, it closes the outdated connection. f must not block.
 func (fe *fence) run(c *kafka.ServerConn, f func()) bool {
 	name := transport.PeerName(c.NetConn())
 	fe.mu.Lock()
@@ -30,6 +32,9 @@ func (fe *fence) run(c *kafka.ServerConn, f func()) bool {
 	last := fe.newest[name]
 	switch {
 	case name == "" || last == c: // name is "" in tests that have no site port
+	case c.OpenedAt().Before(fe.deadAt[name]):
+		c.Close()
+		return false
 	case last == nil || last.Number() < c.Number():
 		if last != nil {
 			last.Close()
@@ -43,10 +48,14 @@ func (fe *fence) run(c *kafka.ServerConn, f func()) bool {
 	return true
 }
 
-// closeConn closes the connection that a gateway most recently produced on.
-func (fe *fence) closeConn(name string) {
+// drop closes the connection that a gateway most recently produced on, and rejects those on which it has yet to.
+func (fe *fence) drop(name string) {
 	fe.mu.Lock()
 	defer fe.mu.Unlock()
+	if fe.deadAt == nil {
+		fe.deadAt = map[string]time.Time{}
+	}
+	fe.deadAt[name] = time.Now()
 	if last := fe.newest[name]; last != nil {
 		last.Close()
 	}

@@ -4,6 +4,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -58,8 +59,13 @@ func TestProduceFromDeadGateway(t *testing.T) {
 		if err := old(1); err != nil {
 			t.Fatal(err)
 		}
+		unused := produceTo(t, local, remote)
+		time.Sleep(time.Millisecond)
 		s.Drop("local")
 		synctest.Wait()
+		if err := unused(2); err == nil {
+			t.Error("the first batch of a connection was accepted")
+		}
 		if err := old(2); err == nil {
 			t.Error("the batch was accepted")
 		}
@@ -72,6 +78,7 @@ func TestProduceFromDeadGateway(t *testing.T) {
 // produceTo opens a connection and returns a function that produces batch n on it and waits for the response.
 func produceTo(t *testing.T, local dialer, remote metadata.Member) func(n int) error {
 	t.Helper()
+	dialedAt := time.Now()
 	nc, err := local(t.Context(), remote.Address, Protocol)
 	if err != nil {
 		t.Fatal(err)
@@ -84,7 +91,7 @@ func produceTo(t *testing.T, local dialer, remote metadata.Member) func(n int) e
 	return func(n int) error {
 		response := make(chan error, 1)
 		a := &replica.Append{Partition: metadata.PartitionID{Stream: "s"}, Batch: []byte{byte('0' + n), ' '}, Acks: metadata.AcksAll}
-		var enc encoder
+		enc := encoder{start: dialedAt}
 		err := conn.Start(enc.request([]*replica.Append{a}), func(_ kmsg.Response, err error) { response <- err })
 		if err != nil {
 			return err

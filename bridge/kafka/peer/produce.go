@@ -33,7 +33,7 @@ func (c *call) sort() {
 // Custom tagged fields of a Produce request.
 const (
 	generationTag = 0x637b // replica.Append.Generation
-	sentAtTag     = 0x637c // when it was sent, in nanoseconds on a monotonic clock of the sender; see transit
+	sentAtTag     = 0x637c // when it was sent, in nanoseconds since the sender began to connect; see transit
 )
 
 // encoder builds Produce requests. It reuses a request's memory once the request has been written.

@@ -79,7 +79,7 @@ func (s *sender) run(ctx context.Context) {
 		if time.Since(start) > slowDial {
 			s.rejectQueued(errSlowDial)
 		}
-		err = s.send(ctx, conn)
+		err = s.send(ctx, conn, start)
 		conn.Close()
 		<-conn.Done() // no more results can arrive after this
 		s.rejectSent(cmp.Or(err, conn.Err()))
@@ -113,12 +113,12 @@ func (s *sender) hasBatches() bool {
 
 // send sends batches on conn until conn closes or ctx is canceled. It returns nil once the connection has
 // been idle for idleTimeout.
-func (s *sender) send(ctx context.Context, conn *kafka.Conn) error {
+func (s *sender) send(ctx context.Context, conn *kafka.Conn, dialedAt time.Time) error {
 	stop := context.AfterFunc(ctx, conn.Close) // also interrupts a blocked write
 	defer stop()
 	idle := time.NewTimer(idleTimeout)
 	defer idle.Stop()
-	enc := encoder{start: time.Now()}
+	enc := encoder{start: dialedAt}
 	for {
 		if call := s.take(conn); call != nil {
 			err := conn.Start(enc.request(call.batches), call.handleResponse)

@@ -60,7 +60,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 // Drop rejects any batches still in transit from a gateway that has been declared dead. TCP would otherwise
 // deliver them when the network recovers, and by then their devices may have resent the messages to another
 // gateway.
-func (s *Server) Drop(gateway string) { s.fence.closeConn(gateway) }
+func (s *Server) Drop(gateway string) { s.fence.drop(gateway) }
 
 func (s *Server) fetch(ctx context.Context, conn *kafka.ServerConn, req kmsg.Request, respond func(kmsg.Response)) {
 	fetch := req.(*kmsg.FetchRequest)
@@ -92,7 +92,7 @@ func (s *Server) repair(r *replica.ReadRequest) *replica.ReadResponse {
 
 func (s *Server) produce(_ context.Context, conn *kafka.ServerConn, req kmsg.Request, respond func(kmsg.Response)) {
 	if conn.State == nil {
-		conn.State = &produceState{results: newResults(cmp.Or(s.produceWait, ProduceWait))}
+		conn.State = &produceState{results: newResults(cmp.Or(s.produceWait, ProduceWait)), transit: transit{arrivedAt: conn.OpenedAt()}}
 	}
 	state := conn.State.(*produceState)
 	request := req.(*kmsg.ProduceRequest)

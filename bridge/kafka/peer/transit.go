@@ -14,9 +14,10 @@ import (
 // another gateway, even if the cut was too short for the failure detector. The leader therefore closes the connection,
 // and the sender checks the batches before it resends them.
 //
-// The two clocks are unrelated, so each request is compared with the previous one that was on time.
+// The two clocks are unrelated, so each request is compared with the previous one that was on time, and the first
+// with the start of the connection.
 type transit struct {
-	sentAt    time.Duration // on the sender's clock; 0 before the first request, and if the sender is 0.10.0
+	sentAt    time.Duration // see sentAtTag
 	arrivedAt time.Time
 }
 
@@ -31,7 +32,8 @@ func (t *transit) isDelayed(req *kmsg.ProduceRequest) bool {
 	now := time.Now()
 	sentAt := time.Duration(getOffset(&req.UnknownTags, sentAtTag))
 	delay := now.Sub(t.arrivedAt) - (sentAt - t.sentAt)
-	if t.sentAt != 0 && delay >= replica.MaxGap+transferTime(bytes) {
+	hasClock := sentAt != 0 // 0.10.0 sends none
+	if hasClock && delay >= replica.MaxGap+transferTime(bytes) {
 		return bytes > 0
 	}
 	t.sentAt = sentAt
