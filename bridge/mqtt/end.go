@@ -124,7 +124,8 @@ func (c *conn) finish(err error) {
 	c.s.releaseID(c)
 	c.s.count.disconnects(c.reason).Inc()
 	successor := c.successor.Load()
-	maybeOtherDevice := c.reason == packet.SessionTakenOver && !closedByClient(c.net) // the successor may be a different device
+	hasSuccessor := c.reason == packet.SessionTakenOver && c.detail != presumedGoneReason
+	maybeOtherDevice := hasSuccessor && !closedByClient(c.net) // the successor may be a different device
 	closed := c.close()
 	if maybeOtherDevice {
 		sharesID := closed || (successor != nil && c.alternatesWith(successor))

@@ -68,9 +68,11 @@ func (c *conn) takeOver(ctx context.Context, old *conn) {
 	old.end(packet.SessionTakenOver, "another connection uses this client id")
 }
 
+const presumedGoneReason = "the site had presumed the client gone"
+
 // takenOverBySite implements session.Client.TakenOver.
 func (c *conn) takenOverBySite(hasMoved bool) {
-	reason := "the site presumed the client gone while its gateway was out of touch"
+	reason := presumedGoneReason
 	if hasMoved {
 		reason = "the client has connected to another gateway"
 	}

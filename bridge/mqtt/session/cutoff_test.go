@@ -210,6 +210,24 @@ func TestDeviceReconnectsAfterLateWill(t *testing.T) {
 	})
 }
 
+// A will is stuck at a gateway. The device reconnects there, and then moves on before the will is stored.
+func TestDeviceReconnectsAfterWillOfEarlierConnection(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		d := s.device("press", 3600).withWill("offline", 0)
+		d.connect(s.stores[0])
+		s.delay = 30 * time.Second
+		d.leave(End{Will: true})
+		time.Sleep(time.Second)
+		d.connect(s.stores[0])
+		d.connect(s.stores[1])
+		time.Sleep(20 * time.Second)
+		if d.conn.hasEnded() {
+			t.Fatal("the device was disconnected before its will was stored")
+		}
+		await.True(t, d.conn.hasEnded, "the device to be disconnected")
+	})
+}
+
 // A gateway that may have missed changes to a session does not resume it, whether or not it knows that it is cut off.
 func TestCutOffGatewayResumesNoSession(t *testing.T) {
 	for name, isKnownThere := range map[string]bool{"an outdated session": true, "the site's first session": false} {

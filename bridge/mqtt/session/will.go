@@ -94,13 +94,12 @@ func (d *Durable) publishWill(cl *client) {
 // another gateway will publish the will if this one dies.
 func (d *Durable) published(cl *client, v version, err error) {
 	d.mu.Lock()
-	if !d.isStandalone {
-		d.willsStoredAt[cl.id] = d.clock.now() // even after an error, a leader may have it
-	}
 	if d.clients[cl.id] != cl || cl.entry.version != v { // the client has reconnected
 		d.mu.Unlock()
+		d.publishedLate(cl.id)
 		return
 	}
+	d.noteWillStored(cl.id)
 	cl.will = nil
 	if err == nil {
 		cl.entry.Will = nil
@@ -116,6 +115,21 @@ func (d *Durable) published(cl *client, v version, err error) {
 	if err != nil {
 		d.scheduleAt(cl.id, d.clock.now()+ms(willRetryDelay))
 	}
+}
+
+// noteWillStored is called with any result of storing a will, since a leader may have it even after an error. d.mu must be held.
+func (d *Durable) noteWillStored(id string) {
+	if !d.isStandalone {
+		d.willsStoredAt[id] = d.clock.now()
+	}
+}
+
+// publishedLate is called with the result of a will whose client has reconnected. It may have moved on again since.
+func (d *Durable) publishedLate(id string) {
+	d.mu.Lock()
+	d.noteWillStored(id)
+	d.mu.Unlock()
+	d.handleChange(id)
 }
 
 // disconnectIfOvertaken ends the connection in another gateway's entry if a will from this gateway may have been stored after its
@@ -149,6 +163,11 @@ func (d *Durable) publishOldWill(ctx context.Context, id string, e *entry) {
 	ctx, cancel := context.WithTimeout(ctx, d.c.Table.Timeout(diskTimeout))
 	defer cancel()
 	done := make(chan struct{})
-	d.server.PublishWill(ctx, ClientID(id), e.Owner, will, func(error) { close(done) })
+	d.server.PublishWill(ctx, ClientID(id), e.Owner, will, func(error) {
+		if ctx.Err() != nil {
+			go d.publishedLate(id)
+		}
+		close(done)
+	})
 	_ = chans.Await(ctx, done)
 }
