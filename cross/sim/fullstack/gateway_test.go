@@ -79,6 +79,8 @@ func (g *gateway) serving() *process {
 
 // process is one run of [agent.Run]. It implements overlay.Host.
 type process struct {
+	startedAt time.Time // it does nothing in this instant, in which its predecessor may still run
+
 	overlay.Process
 	*nic
 	s      *site
@@ -138,6 +140,7 @@ func (g *gateway) exec() {
 	g.troubles.absent = time.Now()
 	p := &process{nic: &nic{site: s, ip: g.ip}, s: s, g: g, config: s.config, start: g.starts, faultyFS: vfstest.NewFaulty(g.disk), dead: make(chan struct{})}
 	g.process = p
+	p.startedAt = time.Now()
 	p.log = s.log.With("gateway", g.name)
 	p.ctx, p.terminate = context.WithCancel(context.Background())
 	p.Process = overlay.NewProcess(p)

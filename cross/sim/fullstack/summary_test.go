@@ -93,7 +93,10 @@ func (s *site) checkLogLine(line []byte) {
 	if !logsLoss.Match(line) {
 		return
 	}
-	isFromDead := func(g *gateway) bool { return g.process == nil && bytes.Contains(line, []byte(" gateway="+g.name+" ")) }
+	isFromDead := func(g *gateway) bool {
+		isDead := g.process == nil || time.Since(g.process.startedAt) == 0
+		return isDead && bytes.Contains(line, []byte(" gateway="+g.name+" "))
+	}
 	if slices.ContainsFunc(s.gateways, isFromDead) {
 		return // the goroutine in which the power was cut runs on until it blocks, and all its reads fail
 	}
