@@ -38,6 +38,7 @@ var (
 	recordOnLyingDisk       = newExcuse(guarantees.OnlyDiskLied, "a record is lost")
 	valueOnLyingDisk        = newExcuse(guarantees.OnlyDiskLied, "a value of the table is lost")
 	stateOnLyingDisk        = newExcuse(guarantees.OnlyDiskLied, "a machine's message or session is lost")
+	qos0Crossed             = newExcuse(guarantees.QoS0, "a machine moved while several gateways failed, and its older value is retained")
 	orphanRepeated          = newExcuse(guarantees.OrphanedDuplicates, "a reported duplicate")
 	resentLate              = newExcuse(guarantees.ResentOrder, "a reported record is late")
 	backlogResentLate       = newExcuse(guarantees.ResentOrder, "a record from before the site is late")

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
+	"slices"
 	"strconv"
 	"time"
 
@@ -40,8 +41,9 @@ type floor struct {
 	nic        *nic
 	machines   []*machine
 	dashboards []*dashboard
-	acked      map[string]put // the last acknowledged value of each topic
-	isClosed   bool           // the clients have left
+	acked      map[string]put  // the last acknowledged value of each topic
+	crossed    map[string]bool // the QoS 0 topics whose machine moved while several gateways were absent
+	isClosed   bool            // the clients have left
 }
 
 // machine has a will, retains its status and a counter, and moves to another gateway if a response takes too long. Then it
@@ -57,6 +59,7 @@ type machine struct {
 	job, valuesLeft int
 	value           int
 	isUnacked       bool
+	sentTo          string // the address that got the last value
 
 	isOnline     bool // it has a connection, on which its status was acknowledged
 	onlineAt     span // that PUBLISH
@@ -74,6 +77,7 @@ func (s *site) startFloor(working context.Context) {
 	f := &s.floor
 	f.nic = &nic{site: s, ip: floorIP}
 	f.acked = map[string]put{}
+	f.crossed = map[string]bool{}
 	repeat := func(pause time.Duration, connection func() error) {
 		s.tester.Go(func() {
 			for !f.isClosed {
@@ -235,6 +239,7 @@ func (s *site) publishValue(c floorClient, m *machine, patience time.Duration) e
 		m.value++
 	}
 	m.isUnacked = m.qos > 0
+	s.noteMove(m, c.RemoteAddr().String())
 	began := time.Now()
 	s.log.Info("machine publishes", "topic", m.topic(), "value", m.value, "to", c.RemoteAddr())
 	if err := c.retain(m.topic(), strconv.Itoa(m.value), m.qos, patience); err != nil {
@@ -251,6 +256,16 @@ func (s *site) publishValue(c floorClient, m *machine, patience time.Duration) e
 		m.job++
 	}
 	return nil
+}
+
+// noteMove is called before a machine sends a value to an address. If two gateways are held up at once, neither can
+// tell that the other is about to store a value.
+func (s *site) noteMove(m *machine, address string) {
+	absent := slices.DeleteFunc(slices.Clone(s.gateways), func(g *gateway) bool { return !g.wasAbsent() })
+	if m.qos == 0 && address != m.sentTo && len(absent) > 1 {
+		s.floor.crossed[m.topic()] = true
+	}
+	m.sentTo = address
 }
 
 // sendLocalCommand sends command n to a machine with a session, through any gateway.

@@ -41,8 +41,11 @@ func (s *site) stateErr() error {
 			errs = append(errs, fmt.Errorf("%s ends with %q upstream, but %d was acknowledged at %s", topic, upstream.last[topic], acked.value, formatClock(acked.to)))
 		}
 	}
-	for _, d := range s.floor.dashboards {
+	for i, d := range s.floor.dashboards {
 		retained, err := s.readRetained(d.g)
+		if i == 0 {
+			s.excuseCrossed(upstream, retained)
+		}
 		errs = append(errs, err, upstream.compare("retained on "+d.g.name, retained))
 		if !s.hasCounted(ignoredFsync) || !s.accept(s.lostStateExcuse(span{})) {
 			errs = append(errs, upstream.compare("on the dashboard of "+d.g.name, d.last))
@@ -84,6 +87,16 @@ func (s *site) readState() upstreamState {
 		}
 	}
 	return u
+}
+
+// excuseCrossed takes an older value for the current one where the exception for QoS 0 allows it. All gateways and
+// dashboards must still agree on it.
+func (s *site) excuseCrossed(u upstreamState, retained map[string]string) {
+	for topic := range s.floor.crossed {
+		if value := retained[topic]; value != "" && value != u.current[topic] && s.accept(qos0Crossed) {
+			u.current[topic] = value
+		}
+	}
 }
 
 // compare returns an error unless a client has the current value of each topic.
