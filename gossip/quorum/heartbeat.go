@@ -25,6 +25,8 @@ const (
 	// maxStep is the longest that the simulated response to a suppressed heartbeat is delayed. Without the
 	// delay, raft would wake the process 25 times a second only to send nothing.
 	maxStep = 250 * time.Millisecond
+	// closedPause is how long a request takes to fail once the transport is closed.
+	closedPause = 10 * time.Millisecond
 )
 
 // heartbeats tracks the most recent messages between this gateway's raft and its peers.
@@ -143,6 +145,9 @@ func (t *raftTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, r
 	err := t.NetworkTransport.AppendEntries(id, to, r, resp)
 	if err != nil {
 		t.heartbeats.resume(id)
+		if chans.IsReady(t.done) { // raft no longer backs off, so a leadership transfer would spin until it has stopped
+			time.Sleep(closedPause)
+		}
 		return err
 	}
 	t.heartbeats.recordResponse(id, r.Term)
