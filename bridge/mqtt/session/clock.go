@@ -10,9 +10,13 @@ import (
 // was adjusted. Each table entry carries the time of the gateway that wrote it, and the other gateways
 // advance to the latest time that they have read.
 type clock struct {
-	start time.Time
-	ahead uint64 // added to the time since start
+	start    time.Time
+	ahead    uint64    // added to the time since start
+	jumpedAt time.Time // when it last turned out to be more than maxLag behind
 }
+
+// maxLag is more than gateways' clocks differ while the table works.
+const maxLag = time.Second
 
 // never is later than any other time.
 const never = math.MaxUint64
@@ -21,8 +25,10 @@ func (c *clock) now() uint64 { return c.ahead + ms(time.Since(c.start)) }
 
 // observe advances the clock to a time seen from another gateway or an earlier process.
 func (c *clock) observe(t uint64) {
-	if now := c.now(); t > now {
-		c.ahead += t - now
+	lag := t - min(t, c.now())
+	c.ahead += lag
+	if lag > ms(maxLag) {
+		c.jumpedAt = time.Now()
 	}
 }
 

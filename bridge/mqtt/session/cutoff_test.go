@@ -183,6 +183,11 @@ func TestQuickMoveIsNotDisturbed(t *testing.T) {
 // A device connects to a gateway that can't tell the site yet, and the will of its previous connection is published. The device
 // has to connect again, or its last word would be the will.
 func TestDeviceReconnectsAfterLateWill(t *testing.T) {
+	t.Run("the site clocks agree", func(t *testing.T) { testDeviceReconnectsAfterLateWill(t, 0) })
+	t.Run("the will's gateway lags", func(t *testing.T) { testDeviceReconnectsAfterLateWill(t, time.Hour) })
+}
+
+func testDeviceReconnectsAfterLateWill(t *testing.T, lag time.Duration) {
 	inSite(t, func(t *testing.T, s *site) {
 		s.device("first", 3600).connect(s.stores[0]) // creates the table
 		i := slices.IndexFunc(s.stores, func(st *store) bool { return st.gateway.Table.Leads() })
@@ -190,6 +195,9 @@ func TestDeviceReconnectsAfterLateWill(t *testing.T) {
 		d := s.device("press", 0).withWill("offline", 0)
 		d.CleanStart = true
 		late.cut()
+		s.device("second", 3600).connect(leader) // ends a Fetch that was already waiting at the leader
+		synctest.Wait()
+		late.observe(late.observe(0) + ms(lag))
 		d.connect(leader)
 		old := d.conn
 		time.Sleep(time.Second)
@@ -201,6 +209,9 @@ func TestDeviceReconnectsAfterLateWill(t *testing.T) {
 
 		late.heal()
 		await.True(t, d.conn.hasEnded, "the device to be disconnected")
+		if lag > 0 { // it may have to reconnect once more before the clocks agree
+			return
+		}
 		d.connect(late)
 		time.Sleep(2 * time.Minute)
 		s.wantWills("offline")

@@ -66,16 +66,16 @@ type Durable struct {
 
 	mu            sync.Mutex
 	clock         clock
-	clients       map[string]*client  // by session key
-	processes     map[uint32]*process // by Durable.process
-	dirty         []*client           // clients whose entries need to be written, oldest change first
-	failed        []*client           // clients whose entries could not be written; retried on the next tick
-	stalledAt     time.Time           // when writes started to fail or stall; zero while they succeed
-	failure       error               // the first error since stalledAt, or nil
-	due           map[string]uint64   // when each offline client's will is due or its session expires, by session key
-	nextDue       uint64              // no later than the earliest time in due
-	willsStoredAt map[string]uint64   // when this gateway published each client's will, by session key; see willMemory
-	expired       int                 // number of sessions that have expired
+	clients       map[string]*client    // by session key
+	processes     map[uint32]*process   // by Durable.process
+	dirty         []*client             // clients whose entries need to be written, oldest change first
+	failed        []*client             // clients whose entries could not be written; retried on the next tick
+	stalledAt     time.Time             // when writes started to fail or stall; zero while they succeed
+	failure       error                 // the first error since stalledAt, or nil
+	due           map[string]uint64     // when each offline client's will is due or its session expires, by session key
+	nextDue       uint64                // no later than the earliest time in due
+	storedWills   map[string]storedWill // the wills that this gateway has published, by session key; see willMemory
+	expired       int                   // number of sessions that have expired
 	lastRejection rejection
 	limit         quota.Limit // limits Config.Table
 
@@ -133,7 +133,7 @@ func New(c Config) *Durable {
 	s := &Durable{c: c, process: rand.Uint32(), ready: make(chan struct{}), work: make(chan struct{}, 1),
 		clock: clock{start: time.Now()}, clients: map[string]*client{}, processes: map[uint32]*process{}, due: map[string]uint64{}}
 	s.isStandalone = isStandalone
-	s.willsStoredAt = map[string]uint64{}
+	s.storedWills = map[string]storedWill{}
 	s.newOwners = map[string]idOwner{}
 	s.ownerWork = make(chan struct{}, 1)
 	s.limit = newLimit("sessions", TableBytes, c.Report)
@@ -197,7 +197,7 @@ func (d *Durable) tick() {
 			}
 		}
 	}
-	maps.DeleteFunc(d.willsStoredAt, func(_ string, at uint64) bool { return now >= at+ms(willMemory) })
+	maps.DeleteFunc(d.storedWills, func(_ string, w storedWill) bool { return time.Now().After(w.expiresAt) })
 	for _, cl := range d.clients {
 		flushed := cl.written == cl.changes
 		if !cl.isActive() && flushed && now >= cl.entry.EndedAt+ms(clientLinger) {

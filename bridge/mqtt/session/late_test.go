@@ -152,6 +152,7 @@ func TestFullTable(t *testing.T) {
 func TestNewSessionsShareCommits(t *testing.T) {
 	inGateway(t, 0, func(t *testing.T, s *site) {
 		st := s.stores[0]
+		s.SlowDown(5 * time.Millisecond) // a flush that takes no time might leave nobody to share it with
 		before := st.gateway.Store.Stats().Commits
 		count := 3000
 		if testing.Short() {

@@ -21,13 +21,20 @@ import (
 
 const (
 	willRetryDelay = 5 * time.Second // between attempts to store a will
-	willMemory     = time.Minute     // how long a will stays in Durable.willsStoredAt
+	willMemory     = time.Minute     // how long a will stays in Durable.storedWills
 )
 
 // willProgress says how far the will of a client's entry has come. A new entry makes it obsolete.
 type willProgress struct {
 	version version            // of the entry
 	cancel  context.CancelFunc // nil until the will is being published; see Publish
+}
+
+// storedWill says when a will was stored.
+type storedWill struct {
+	at        uint64    // on the site clock
+	began     time.Time // its publication; at can't be trusted if the clock has jumped since
+	expiresAt time.Time
 }
 
 // hasWillUnderWay reports whether the client's will is being claimed or published.
@@ -79,9 +86,10 @@ func (d *Durable) publishWill(cl *client) {
 	old := cl.entry
 	d.mu.Unlock()
 
+	began := time.Now()
 	done := func(err error) {
 		cancel()
-		go d.published(cl, old.version, err) // in a goroutine because it locks d.mu
+		go d.published(cl, old.version, began, err) // in a goroutine because it locks d.mu
 	}
 	if will := decodeWill(old.Will); will != nil {
 		d.server.PublishWill(ctx, ClientID(cl.id), old.Owner, will, done)
@@ -92,14 +100,14 @@ func (d *Durable) publishWill(cl *client) {
 
 // published is called with the result of storing an entry's will. Until it removes the will from the entry,
 // another gateway will publish the will if this one dies.
-func (d *Durable) published(cl *client, v version, err error) {
+func (d *Durable) published(cl *client, v version, began time.Time, err error) {
 	d.mu.Lock()
 	if d.clients[cl.id] != cl || cl.entry.version != v { // the client has reconnected
 		d.mu.Unlock()
-		d.publishedLate(cl.id)
+		d.publishedLate(cl.id, began)
 		return
 	}
-	d.noteWillStored(cl.id)
+	d.noteWillStored(cl.id, began)
 	cl.will = nil
 	if err == nil {
 		cl.entry.Will = nil
@@ -118,16 +126,16 @@ func (d *Durable) published(cl *client, v version, err error) {
 }
 
 // noteWillStored is called with any result of storing a will, since a leader may have it even after an error. d.mu must be held.
-func (d *Durable) noteWillStored(id string) {
+func (d *Durable) noteWillStored(id string, began time.Time) {
 	if !d.isStandalone {
-		d.willsStoredAt[id] = d.clock.now()
+		d.storedWills[id] = storedWill{at: d.clock.now(), began: began, expiresAt: time.Now().Add(willMemory)}
 	}
 }
 
 // publishedLate is called with the result of a will whose client has reconnected. It may have moved on again since.
-func (d *Durable) publishedLate(id string) {
+func (d *Durable) publishedLate(id string, began time.Time) {
 	d.mu.Lock()
-	d.noteWillStored(id)
+	d.noteWillStored(id, began)
 	d.mu.Unlock()
 	d.handleChange(id)
 }
@@ -135,14 +143,22 @@ func (d *Durable) publishedLate(id string) {
 // disconnectIfOvertaken ends the connection in another gateway's entry if a will from this gateway may have been stored after its
 // first messages. It reports whether it did. d.mu must be held.
 func (d *Durable) disconnectIfOvertaken(id string, e *entry) bool {
-	storedAt, ok := d.willsStoredAt[id]
+	will, ok := d.storedWills[id]
 	isElsewhere := e.Connected && e.Process != d.process
-	if !ok || !isElsewhere || e.opened > storedAt {
+	if !ok || !isElsewhere {
 		return false
 	}
-	awaitsHandover := e.isClaim() && storedAt < e.opened+ms(d.Timeout(handoverTimeout))
+	if d.clock.jumpedAt.After(will.began) { // it may have been stored as late as now
+		will.at = max(d.clock.now(), e.opened+1)
+		will.began = time.Now()
+		d.storedWills[id] = will
+	}
+	if e.opened >= will.at {
+		return false
+	}
+	awaitsHandover := e.isClaim() && will.at < e.opened+ms(d.Timeout(handoverTimeout))
 	if awaitsHandover || e.Will == nil {
-		delete(d.willsStoredAt, id)
+		delete(d.storedWills, id)
 		return false
 	}
 	cl := d.setEntry(id, e)
@@ -162,10 +178,11 @@ func (d *Durable) publishOldWill(ctx context.Context, id string, e *entry) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, d.c.Table.Timeout(diskTimeout))
 	defer cancel()
+	began := time.Now()
 	done := make(chan struct{})
 	d.server.PublishWill(ctx, ClientID(id), e.Owner, will, func(error) {
 		if ctx.Err() != nil {
-			go d.publishedLate(id)
+			go d.publishedLate(id, began)
 		}
 		close(done)
 	})
