@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"os"
 	"strings"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/gossip/base/quota"
+	"cistern/segstore/replica"
 )
 
 // maxClientID is the maximum length of a client ID. MQTT 3.1.1 requires servers to accept at least 23 bytes.
@@ -53,6 +55,24 @@ func (c *conn) connect() (*session.State, error) {
 	}
 	c.connected(p, s != nil)
 	return s, nil
+}
+
+// givenUpWait is how long hasGivenUp reads. An end that has already arrived takes no time, but Go does not even try to read
+// once a deadline has passed.
+const givenUpWait = 5 * time.Millisecond
+
+// hasGivenUp reports whether the CONNECT may have waited, and the client has closed its connection without sending anything else.
+func (c *conn) hasGivenUp() bool {
+	site := c.s.config.Site
+	mayHaveWaited := time.Since(c.clock.lastRead) >= replica.MaxGap || (site != nil && site.WasOutOfTouch(time.Time{}))
+	if !mayHaveWaited {
+		return false
+	}
+	c.clock.handshakeDeadline = time.Now().Add(givenUpWait)
+	c.clock.fired = true // so that this read sets its deadline
+	err := c.in.ReadAhead()
+	c.clock.fired = true // and the next one too
+	return err != nil && !errors.Is(err, os.ErrDeadlineExceeded)
 }
 
 // wrongProtocols holds the error messages for other protocols that devices use by mistake. The key is the protocol's

@@ -172,20 +172,6 @@ func (c *conn) hasLateInput(now time.Time) bool {
 	return true
 }
 
-// hasGivenUp reports whether the client has closed its connection, and has sent nothing after its CONNECT. With TLS or
-// WebSocket that can't be told from the socket. But their handshakes keep a CONNECT from queuing up at a frozen gateway.
-func (c *conn) hasGivenUp() (isClosed bool) {
-	if !c.plainTCP || c.in.Buffered() > 0 {
-		return false
-	}
-	_ = c.socket.Control(func(fd uintptr) {
-		var b [1]byte
-		n, _, err := unix.Recvfrom(int(fd), b[:], unix.MSG_PEEK|unix.MSG_DONTWAIT)
-		isClosed = (err == nil && n == 0) || errors.Is(err, unix.ECONNRESET)
-	})
-	return isClosed
-}
-
 // unreadSize returns the number of bytes waiting in the socket, or 0 if it is closed. It may be called from any
 // goroutine.
 func (c *conn) unreadSize() int {

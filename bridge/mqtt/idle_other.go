@@ -18,7 +18,6 @@ func (*idle) close()                      {}
 func (*idle) add(*conn, time.Time) bool   { return false }
 func (*idle) wake(*conn)                  {}
 func (*conn) hasLateInput(time.Time) bool { return false }
-func (*conn) hasGivenUp() bool            { return false }
 func (*conn) unreadSize() int             { return 0 }
 func (*socketWriter) writeTo(uintptr)     {}
 func newTCPConn(nc net.Conn) net.Conn     { return nc }

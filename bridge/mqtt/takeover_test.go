@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -147,7 +148,7 @@ func (s *heldSessions) Open(ctx context.Context, c *session.Client) (*session.St
 	return s.Store.Open(ctx, c)
 }
 
-// A client that closes its connection has given up only if it has sent nothing but its CONNECT.
+// A client that closes its connection has given up only if it has sent nothing but its CONNECT. Asking disturbs no client.
 func TestClientGivesUpConnecting(t *testing.T) {
 	for _, hasPublished := range []bool{false, true} {
 		store := &heldSessions{Store: &session.Memory{}, proceed: make(chan struct{}), hasGivenUp: make(chan bool)}
@@ -155,7 +156,10 @@ func TestClientGivesUpConnecting(t *testing.T) {
 			store.proceed <- struct{}{}
 			return <-store.hasGivenUp
 		}
-		g := start(t, func(c *setup) { c.Sessions = store })
+		g := start(t, func(c *setup) {
+			c.Sessions = store
+			c.Site = fakeSite{wasDisconnected: true}
+		})
 		c := g.dial(packet.V311)
 		c.write((&packet.Connect{Version: packet.V311, CleanStart: true, ClientID: []byte("dev")}).AppendTo(nil))
 		if hasGivenUp() {
@@ -164,12 +168,17 @@ func TestClientGivesUpConnecting(t *testing.T) {
 		if hasPublished {
 			c.publish("dev/state", 0, 0)
 		}
-		c.nc.Close()
+		c.check(c.nc.(*net.TCPConn).CloseWrite())
 		if !hasPublished {
 			await.True(t, hasGivenUp, "the closed connection to be noticed")
 		} else if hasGivenUp() {
 			t.Error("a client has given up, although its message is waiting")
 		}
 		close(store.proceed)
+		if hasPublished {
+			g.store.await(1)
+			g.store.commit(-1)
+			g.expectRecords(1)
+		}
 	}
 }

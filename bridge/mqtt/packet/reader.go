@@ -85,6 +85,17 @@ func (r *Reader) Ready() bool {
 	return tooLarge || r.Buffered() >= size
 }
 
+// ReadAhead reads from the source once, unless bytes are buffered or the buffer is full. The body that Next has returned
+// stays valid.
+func (r *Reader) ReadAhead() error {
+	if r.Buffered() > 0 || r.end == len(r.buf) {
+		return nil
+	}
+	n, err := r.src.Read(r.buf[r.end:])
+	r.end += n
+	return err
+}
+
 // Next returns the next packet. The body is valid until the next call to Next or Shrink.
 //
 // It returns an [*Error] if the packet is invalid or too large. In the latter case the body holds the part

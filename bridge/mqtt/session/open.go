@@ -42,6 +42,7 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 	if err := d.awaitOtherGateway(ctx, c.Key, newest); err != nil {
 		return nil, err
 	}
+	hasGivenUp := !d.isStandalone && c.HasGivenUp != nil && c.HasGivenUp()
 	d.mu.Lock()
 	old := d.findAtLeast(c.Key, newest)
 	state := d.validSession(old)
@@ -52,7 +53,7 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 		}
 	}
 	needsEntry := old != nil || c.Will != nil || (c.Expiry > 0 && !c.OnlyResumes)
-	if needsEntry && !d.isStandalone && c.HasGivenUp != nil && c.HasGivenUp() {
+	if needsEntry && hasGivenUp {
 		d.mu.Unlock()
 		return nil, ErrAbandoned
 	}
@@ -121,6 +122,9 @@ func (d *Durable) awaitOtherGateway(ctx context.Context, key string, newest *ent
 	for range d.Timeout(max(TakeoverDelay, handoverTimeout)) / catchUpInterval {
 		d.mu.Lock()
 		e := d.findAtLeast(key, newest)
+		if e != nil { // or a will that is due might not seem to be
+			d.clock.observe(e.EndedAt)
+		}
 		isElsewhere := e != nil && e.Process != d.process && !d.isDead(e.Process)
 		mustWait := isElsewhere && (d.isWillDue(e) || d.keepsID(e))
 		d.mu.Unlock()

@@ -134,7 +134,7 @@ type Client struct {
 	MayUseSession func(KeyUse) bool
 
 	// HasGivenUp reports whether the client has closed its connection without waiting for the CONNACK. Open calls it
-	// unless it is nil. It must not block.
+	// unless it is nil.
 	HasGivenUp func() bool
 
 	// OnlyResumes means that the client may resume a session but not create one. If it has none to resume,
