@@ -312,8 +312,11 @@ func (c *conn) publishEarly(d *destination, r *batch.Record) {
 	mayOvertake := d.reliableBefore != c.reliableCount
 	// What arrives late from a cut that has ended may be older than what subscribers have received from the site since.
 	site := c.s.config.Site
-	mayBeOutdated := c.clock.overdueReads > 0 && site != nil && !site.IsCutOff()
-	c.s.fanout.PublishEarly(d.partition, d.topic, r, mayOvertake || mayBeOutdated)
+	if c.clock.overdueReads > 0 && site != nil && !site.IsCutOff() {
+		c.s.fanout.HoldForLog(d.partition, d.topic, r)
+	} else {
+		c.s.fanout.PublishEarly(d.partition, d.topic, r, mayOvertake)
+	}
 	d.reliableBefore = c.reliableCount
 }
 

@@ -90,17 +90,23 @@ func TestWithdrawalIsNoReasonForWill(t *testing.T) {
 			p := packet.Publish{Topic: []byte("a"), QoS: qos, Retain: true, PacketID: uint16(qos), Payload: []byte("1")}
 			c.write(p.AppendTo(nil, packet.V311))
 			g.lastReviewer().Review(ingest.Wait{IsSuperseded: true, Since: time.Now()})
-			record := g.store.pending[0]
-			g.store.pending = nil
+			takePending := func() (all []uncommitted) {
+				g.store.mu.Lock()
+				defer g.store.mu.Unlock()
+				all, g.store.pending = g.store.pending, nil
+				return all
+			}
+			record := takePending()[0]
 			record.done.Complete(record.seq, -1, ingest.ErrWithdrawn)
 
 			synctest.Sleep(session.ReconnectGrace - time.Second)
-			if g.Connections() > 0 || len(g.store.pending) > 0 {
-				t.Errorf("QoS %d: %d connections and %d wills, want none of either", qos, g.Connections(), len(g.store.pending))
+			if wills := takePending(); g.Connections() > 0 || len(wills) > 0 {
+				t.Errorf("QoS %d: %d connections and %d wills, want none of either", qos, g.Connections(), len(wills))
 			}
 			synctest.Sleep(time.Minute)
-			if len(g.store.pending) != 1 {
-				t.Errorf("QoS %d: %d wills of a client that did not come back, want 1", qos, len(g.store.pending))
+			g.store.commit(-1)
+			if wills := g.store.records("mqtt"); len(wills) != 1 {
+				t.Errorf("QoS %d: %d wills of a client that did not come back, want 1", qos, len(wills))
 			}
 		})
 	}

@@ -66,6 +66,7 @@ type entry struct {
 	sum     uint64    // see checksum
 	message *record.Message
 	held    bool // see PublishEarly
+	logOnly bool // see HoldForLog
 
 	isOvertaken bool // see repeatOvertaken
 }
@@ -138,6 +139,16 @@ func checksum(value []byte, topic string, timestamp int64) uint64 {
 // held must be set if the message could overtake an earlier QoS 1 or 2 message from the same publisher. In
 // that case all subscribers receive it from the log, and later messages wait until they have.
 func (f *Fanout) PublishEarly(id metadata.PartitionID, topic string, r *batch.Record, held bool) {
+	f.addEarly(id, topic, r, entry{held: held})
+}
+
+// HoldForLog is like PublishEarly with held set, for a message that may turn out to be outdated. Subscribers receive it
+// only from the log, however long that takes.
+func (f *Fanout) HoldForLog(id metadata.PartitionID, topic string, r *batch.Record) {
+	f.addEarly(id, topic, r, entry{held: true, logOnly: true})
+}
+
+func (f *Fanout) addEarly(id metadata.PartitionID, topic string, r *batch.Record, x entry) {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	p := f.partitions[id]
@@ -147,24 +158,27 @@ func (f *Fanout) PublishEarly(id metadata.PartitionID, topic string, r *batch.Re
 	var buf [8]*subscription
 	if len(f.tree.match(buf[:0], topic)) > 0 && !record.IsCopy(r) {
 		// The message is given no partition, because early delivery does not affect positions.
-		p.early.add(record.FromRecord(metadata.PartitionID{}, r, topic), checksum(r.Value, topic, r.Timestamp), held)
+		x.message = record.FromRecord(metadata.PartitionID{}, r, topic)
+		x.sum = checksum(r.Value, topic, r.Timestamp)
+		p.early.add(x)
 	}
 }
 
-func (e *earlyMessages) add(m *record.Message, sum uint64, held bool) {
+func (e *earlyMessages) add(x entry) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if len(e.entries) >= maxEarlyMessages || e.bytes >= maxEarlyBytes || !e.memory.Reserve(m.Size) {
+	if len(e.entries) >= maxEarlyMessages || e.bytes >= maxEarlyBytes || !e.memory.Reserve(x.message.Size) {
 		e.addGap(entryFull)
 		if time.Since(e.probe.at) >= probeInterval {
 			e.probe.at = time.Now()
-			e.probe.sum = sum
+			e.probe.sum = x.sum
 		}
 		return
 	}
 	e.outOfOrder = e.outOfOrder && e.bytes > 0
-	e.bytes += m.Size
-	e.entries = append(e.entries, entry{at: time.Now(), sum: sum, message: m, held: held})
+	e.bytes += x.message.Size
+	x.at = time.Now()
+	e.entries = append(e.entries, x)
 	if !e.isNew.Swap(true) {
 		chans.Wake(e.added)
 	}
@@ -235,6 +249,9 @@ func (e *earlyMessages) nextNew() (*record.Message, uint64) {
 			if x.held && age < hold {
 				e.checkSoon()
 				break
+			}
+			if x.logOnly {
+				continue
 			}
 			x.kind = entryOffered
 			e.next++

@@ -16,7 +16,7 @@ import (
 func TestEarlyIsBounded(t *testing.T) {
 	e := earlyMessages{memory: &budget{full: true}, added: make(chan struct{}, 1)}
 	for range 100 {
-		e.add(&record.Message{Size: 1}, 0, false)
+		e.add(entry{message: &record.Message{Size: 1}})
 		e.numberAfterAll()
 	}
 	if len(e.entries) > 2 || e.full != 1 {

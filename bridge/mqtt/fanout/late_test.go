@@ -190,6 +190,26 @@ func TestLateRecordsOfOwnGateway(t *testing.T) {
 	})
 }
 
+// A message that may be outdated keeps its place if it is stored, and reaches nobody if it is not.
+func TestHoldForLog(t *testing.T) {
+	runOutage(t, func(t *testing.T, o *outage) {
+		b, _ := o.subscribe("lamp", 0)
+		time.Sleep(2 * maxHold)
+		stored := lampRecord("stored")
+		o.f.HoldForLog(partitionOf(0), "lamp", stored)
+		o.waiting = append(o.waiting, stored)
+		o.publish("behind it")
+		o.want(b, "before the commit")
+		o.commit(false)
+		o.want(b, "after the commit", "stored", "behind it")
+
+		o.f.HoldForLog(partitionOf(0), "lamp", lampRecord("withdrawn"))
+		time.Sleep(2 * maxLoneHold)
+		o.publish("next")
+		o.want(b, "after a withdrawal", "next")
+	})
+}
+
 // A late record is dropped if it would be delivered at QoS 0 and is not retained.
 func TestLateRecords(t *testing.T) {
 	all := []string{"QoS 0", "QoS 1", "retained"}
