@@ -239,6 +239,34 @@ func TestDeviceReconnectsAfterWillOfEarlierConnection(t *testing.T) {
 	})
 }
 
+// A device gives up on a gateway that is still storing its old will, and announces itself at another one first.
+func TestDeviceReconnectsAfterWillOfAbandonedAttempt(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		d := s.device("press", 0).withWill("offline", 0)
+		d.CleanStart = true
+		d.connect(s.stores[0])
+		time.Sleep(time.Second)
+		s.delay = 2 * time.Second
+		attempt := d.Client
+		giveUpAt := time.Now().Add(time.Second)
+		attempt.HasGivenUp = func() bool { return time.Now().After(giveUpAt) }
+		opened := make(chan error)
+		go func() {
+			_, err := s.stores[1].Open(t.Context(), &attempt)
+			opened <- err
+		}()
+		synctest.Sleep(time.Second)
+		s.mu.Lock()
+		s.delay = 0
+		s.mu.Unlock()
+		d.connect(s.stores[2])
+		if err := <-opened; !errors.Is(err, ErrAbandoned) {
+			t.Errorf("got %v, want ErrAbandoned", err)
+		}
+		await.True(t, d.conn.hasEnded, "the device to be disconnected")
+	})
+}
+
 // A gateway that may have missed changes to a session does not resume it, whether or not it knows that it is cut off.
 func TestCutOffGatewayResumesNoSession(t *testing.T) {
 	for name, isKnownThere := range map[string]bool{"an outdated session": true, "the site's first session": false} {

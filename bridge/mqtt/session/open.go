@@ -42,7 +42,7 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 	if err := d.awaitOtherGateway(ctx, c.Key, newest); err != nil {
 		return nil, err
 	}
-	hasGivenUp := !d.isStandalone && c.HasGivenUp != nil && c.HasGivenUp()
+	hasGivenUp := d.hasGivenUp(c)
 	d.mu.Lock()
 	old := d.findAtLeast(c.Key, newest)
 	state := d.validSession(old)
@@ -60,10 +60,17 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 	opened := d.nextOpened(old) // before the wait, so that a connection that the client makes meanwhile is newer
 	if d.mustPublishWill(c, old, state) {
 		d.mu.Unlock()
-		d.publishOldWill(ctx, c.Key, old)
+		began := time.Now()
+		isDone := d.publishOldWill(ctx, c.Key, old)
+		hasGivenUp = d.hasGivenUp(c)
 		d.mu.Lock()
-		if e := d.find(c.Key); e != nil && e.Process != d.process && e.opened >= opened {
+		e := d.find(c.Key)
+		hasMoved := e != nil && e.Process != d.process && e.opened >= opened
+		if hasGivenUp || hasMoved {
 			d.mu.Unlock()
+			if isDone { // otherwise publishOldWill sees to it
+				d.publishedLate(c.Key, began)
+			}
 			return nil, ErrAbandoned
 		}
 	}
@@ -105,6 +112,11 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 		d.awaitNew(ctx, cl, number)
 	}
 	return nil, nil
+}
+
+// hasGivenUp reports whether a client may have left for another gateway while it was connecting.
+func (d *Durable) hasGivenUp(c *Client) bool {
+	return !d.isStandalone && c.HasGivenUp != nil && c.HasGivenUp()
 }
 
 // findAtLeast is like find, but returns known if the table does not have that entry yet. known may be nil. d.mu must be held.

@@ -21,7 +21,7 @@ import (
 
 const (
 	willRetryDelay = 5 * time.Second // between attempts to store a will
-	willMemory     = time.Minute     // how long a will stays in Durable.storedWills
+	willMemory     = tombstoneTTL    // how long a will stays in Durable.storedWills
 )
 
 // willProgress says how far the will of a client's entry has come. A new entry makes it obsolete.
@@ -171,10 +171,10 @@ func (d *Durable) disconnectIfOvertaken(id string, e *entry) bool {
 
 // publishOldWill publishes the will of a previous connection while its client is connecting. It returns once the will is
 // stored, or after diskTimeout. It tries only once, since a later attempt would follow the client's new messages.
-func (d *Durable) publishOldWill(ctx context.Context, id string, e *entry) {
+func (d *Durable) publishOldWill(ctx context.Context, id string, e *entry) (isDone bool) {
 	will := decodeWill(e.Will)
 	if will == nil {
-		return
+		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, d.c.Table.Timeout(diskTimeout))
 	defer cancel()
@@ -186,5 +186,5 @@ func (d *Durable) publishOldWill(ctx context.Context, id string, e *entry) {
 		}
 		close(done)
 	})
-	_ = chans.Await(ctx, done)
+	return chans.Await(ctx, done) == nil
 }
