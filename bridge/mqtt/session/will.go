@@ -22,6 +22,7 @@ import (
 const (
 	willRetryDelay = 5 * time.Second // between attempts to store a will
 	willMemory     = tombstoneTTL    // how long a will stays in Durable.storedWills
+	maxStoredWills = maxUnwritten    // limits its memory if clients keep dying under new IDs
 )
 
 // willProgress says how far the will of a client's entry has come. A new entry makes it obsolete.
@@ -127,7 +128,9 @@ func (d *Durable) published(cl *client, v version, began time.Time, err error) {
 
 // noteWillStored is called with any result of storing a will, since a leader may have it even after an error. d.mu must be held.
 func (d *Durable) noteWillStored(id string, began time.Time) {
-	if !d.isStandalone {
+	_, isKnown := d.storedWills[id]
+	hasRoom := isKnown || len(d.storedWills) < maxStoredWills
+	if !d.isStandalone && hasRoom {
 		d.storedWills[id] = storedWill{at: d.clock.now(), began: began, expiresAt: time.Now().Add(willMemory)}
 	}
 }
