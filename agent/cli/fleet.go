@@ -121,7 +121,9 @@ func (f *fleetCommand) run(c *cobra.Command) error {
 
 // canWait reports whether the command can continue despite err by waiting for the first report, or for its quota.
 func (f *fleetCommand) canWait(err error) bool {
-	return (f.watch || f.serve != "") && (errors.Is(err, fleet.ErrNoTopic) || errors.Is(err, kafka.ErrThrottled))
+	keepsRunning := f.watch || f.serve != ""
+	isTemporary := errors.Is(err, fleet.ErrNoTopic) || errors.Is(err, kafka.ErrThrottled)
+	return keepsRunning && isTemporary
 }
 
 func noSuchSite(name string) error {

@@ -224,7 +224,9 @@ func (c *conn) markIfOverdue(now time.Time) {
 		clock.overdueReads = 0
 	}
 	site := c.s.config.Site
-	if (c.keepAlive > 0 && gap >= c.keepAlive) || (site != nil && site.WasOutOfTouch(clock.lastRead)) {
+	exceedsKeepAlive := c.keepAlive > 0 && gap >= c.keepAlive
+	wasOutOfTouch := site != nil && site.WasOutOfTouch(clock.lastRead)
+	if exceedsKeepAlive || wasOutOfTouch {
 		clock.overdueReads = overdueReads
 	}
 }

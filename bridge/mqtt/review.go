@@ -35,8 +35,8 @@ func (c *conn) reviewer(p *packet.Publish, isAckedAtOnce bool) ingest.Reviewer {
 	return qos0Reviewer{}
 }
 
-// withdrawIf returns the verdict on a message that its client resends. After one withdrawal, all later messages are withdrawn too.
-func (c *conn) withdrawIf(isOutdated bool) ingest.Verdict {
+// withdrawIf returns the decision on a message that its client resends. After one withdrawal, all later messages are withdrawn too.
+func (c *conn) withdrawIf(isOutdated bool) ingest.Decision {
 	if isOutdated {
 		c.withdrawn.Store(true)
 	}
@@ -50,7 +50,7 @@ type qos1Reviewer struct{ *conn }
 
 // Review implements ingest.Reviewer. A client that says DISCONNECT without waiting for its PUBACK will not resend the
 // message, and expects it to be stored.
-func (c qos1Reviewer) Review(w ingest.Wait) ingest.Verdict {
+func (c qos1Reviewer) Review(w ingest.Wait) ingest.Decision {
 	hasWaited := w.IsDelayed || w.IsInterrupted
 	return c.withdrawIf(w.IsSuperseded || (hasWaited && c.dropped.Load()))
 }
@@ -58,7 +58,7 @@ func (c qos1Reviewer) Review(w ingest.Wait) ingest.Verdict {
 type qos2Reviewer struct{ *conn }
 
 // Review implements ingest.Reviewer.
-func (c qos2Reviewer) Review(w ingest.Wait) ingest.Verdict {
+func (c qos2Reviewer) Review(w ingest.Wait) ingest.Decision {
 	mayBeSearchedFor := w.IsStalled || (w.IsInterrupted && time.Since(w.Since) >= settleDelay)
 	return c.withdrawIf(w.IsSuperseded || mayBeSearchedFor || c.ended.Load())
 }
@@ -68,7 +68,7 @@ func (c qos2Reviewer) Review(w ingest.Wait) ingest.Verdict {
 type qos0Reviewer struct{}
 
 // Review implements ingest.Reviewer.
-func (qos0Reviewer) Review(w ingest.Wait) ingest.Verdict {
+func (qos0Reviewer) Review(w ingest.Wait) ingest.Decision {
 	if w.IsSuperseded {
 		return ingest.Archive
 	}
@@ -84,7 +84,7 @@ const servedFor = 2 * time.Second
 // Review implements ingest.Reviewer. A retained message is state, so consumers of the upstream take the last record of its topic
 // for the current value. If the client was lost along with the site, as when a cable is pulled, its last message is therefore
 // dropped, as a power cut would drop it. But a client that went on publishing has left a series of readings, and those are kept.
-func (c retainedQoS0Reviewer) Review(w ingest.Wait) ingest.Verdict {
+func (c retainedQoS0Reviewer) Review(w ingest.Wait) ingest.Decision {
 	if !w.IsSuperseded {
 		return ingest.Send
 	}
@@ -106,7 +106,7 @@ const supersededReason = "another gateway has stored a newer message on one of i
 type willReviewer struct{ context.Context }
 
 // Review implements ingest.Reviewer. After an interruption, the session store has to find out again whether the will is due.
-func (r willReviewer) Review(w ingest.Wait) ingest.Verdict {
+func (r willReviewer) Review(w ingest.Wait) ingest.Decision {
 	if w.IsInterrupted || (w.IsDelayed && r.Err() != nil) {
 		return ingest.Withdraw
 	}

@@ -34,7 +34,7 @@ func TestReview(t *testing.T) {
 		retain bool
 		then   func(*client)
 		wait   ingest.Wait
-		want   ingest.Verdict
+		want   ingest.Decision
 	}{
 		"QoS 1 waits for a slow failover":          {1, false, stays, stalled, ingest.Send},
 		"QoS 1 is the newest after a cut":          {1, false, stays, interrupted, ingest.Send},
@@ -66,11 +66,11 @@ func TestReview(t *testing.T) {
 				test.then(c)
 				synctest.Sleep(2 * commitWait)
 				if got := r.Review(test.wait); got != test.want {
-					t.Errorf("got verdict %d, want %d", got, test.want)
+					t.Errorf("got decision %d, want %d", got, test.want)
 				}
 				// The client resends all that it has no ack for, so no later message may be stored ahead of them.
 				if got := r.Review(ingest.Wait{}); test.qos > 0 && got != test.want {
-					t.Errorf("the next message: got verdict %d, want %d", got, test.want)
+					t.Errorf("the next message: got decision %d, want %d", got, test.want)
 				}
 			})
 		})

@@ -17,12 +17,12 @@ import (
 	"cistern/segstore/replica"
 )
 
-// ifSuperseded is a Reviewer with a verdict on superseded records.
-type ifSuperseded ingest.Verdict
+// ifSuperseded is a Reviewer with a decision on superseded records.
+type ifSuperseded ingest.Decision
 
-func (v ifSuperseded) Review(w ingest.Wait) ingest.Verdict {
+func (v ifSuperseded) Review(w ingest.Wait) ingest.Decision {
 	if w.IsSuperseded {
-		return ingest.Verdict(v)
+		return ingest.Decision(v)
 	}
 	return ingest.Send
 }
@@ -152,7 +152,7 @@ func TestOverdueRecordIsCheckedFromBeforeLapse(t *testing.T) {
 // sticky is a Reviewer that withdraws everything from the first superseded record on, as a connection does.
 type sticky struct{ isWithdrawn bool }
 
-func (s *sticky) Review(w ingest.Wait) ingest.Verdict {
+func (s *sticky) Review(w ingest.Wait) ingest.Decision {
 	s.isWithdrawn = s.isWithdrawn || w.IsSuperseded
 	if s.isWithdrawn {
 		return ingest.Withdraw

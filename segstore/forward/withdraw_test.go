@@ -17,7 +17,7 @@ type withdrawer struct {
 	isWithdrawn atomic.Bool
 }
 
-func (w *withdrawer) Review(wait ingest.Wait) ingest.Verdict {
+func (w *withdrawer) Review(wait ingest.Wait) ingest.Decision {
 	if wait.IsStalled {
 		w.isWithdrawn.Store(true)
 	}

@@ -14,7 +14,7 @@ import (
 type Reviewer interface {
 	// Review must not block. Once it withdraws a record that its sender will resend, it must also withdraw the later
 	// ones, to preserve their order.
-	Review(Wait) Verdict
+	Review(Wait) Decision
 }
 
 // Wait describes what has happened to a record on its way to the leader.
@@ -29,12 +29,12 @@ type Wait struct {
 	IsSuperseded bool
 }
 
-// Verdict is the decision of a [Reviewer].
-type Verdict uint8
+// Decision is what a [Reviewer] makes of a record.
+type Decision uint8
 
 const (
 	// Send stores the record as it is.
-	Send Verdict = iota
+	Send Decision = iota
 	// Archive stores the record for the upstream, but not as its topic's current value: it loses its retain flag, and its
 	// batch is marked as late.
 	Archive
@@ -59,7 +59,7 @@ type reviewed struct {
 	topic     string
 	index     int32 // position in the batch
 	isOverdue bool
-	verdict   Verdict
+	decision  Decision
 }
 
 // Topics yields the topic of each record that can still be superseded, with the offset from which another gateway's record
@@ -67,7 +67,7 @@ type reviewed struct {
 func (b *Batch) Topics() iter.Seq2[string, int64] {
 	return func(yield func(string, int64) bool) {
 		for i := range b.reviewed {
-			if r := &b.reviewed[i]; r.verdict == Send && !yield(r.topic, b.newerFrom(r)) {
+			if r := &b.reviewed[i]; r.decision == Send && !yield(r.topic, b.newerFrom(r)) {
 				return
 			}
 		}
@@ -93,44 +93,44 @@ func (b *Batch) CheckedAt() (at time.Time, ok bool) {
 // Review consults the batch's Reviewers. latest has the offset of the last record that other gateways have stored on
 // each topic; it is nil unless w.IsInterrupted is set.
 //
-// If a verdict changes, Review returns a new batch with the remaining records, and their count. Data is not modified.
+// If a decision changes, Review returns a new batch with the remaining records, and their count. Data is not modified.
 func (b *Batch) Review(w Wait, latest map[string]int64) (rest []byte, records int32, changed bool) {
 	w.Since = b.seen.At
 	for i := range b.reviewed {
 		r := &b.reviewed[i]
-		if r.verdict != Send {
+		if r.decision != Send {
 			continue
 		}
 		offset, isListed := latest[r.topic]
 		from := b.newerFrom(r)
 		w.IsSuperseded = isListed && from >= 0 && offset >= from
-		r.verdict = r.Review(w)
-		changed = changed || r.verdict != Send
-		if r.verdict == Withdraw {
+		r.decision = r.Review(w)
+		changed = changed || r.decision != Send
+		if r.decision == Withdraw {
 			b.withdrawn++
 		}
 	}
 	if !changed || b.withdrawn == b.Records {
 		return nil, 0, changed
 	}
-	rest, err := rebuild(b.Data, b.verdicts())
+	rest, err := rebuild(b.Data, b.decisions())
 	if err != nil { // the batch is damaged, and its leader will reject it
 		return nil, 0, false
 	}
 	return rest, int32(b.Records - b.withdrawn), true
 }
 
-// verdicts returns the verdict on each record.
-func (b *Batch) verdicts() []Verdict {
-	all := make([]Verdict, b.Records)
+// decisions returns the decision on each record.
+func (b *Batch) decisions() []Decision {
+	all := make([]Decision, b.Records)
 	for _, r := range b.reviewed {
-		all[r.index] = r.verdict
+		all[r.index] = r.decision
 	}
 	return all
 }
 
-// rebuild returns a copy of a batch with the verdicts carried out.
-func rebuild(data []byte, verdicts []Verdict) ([]byte, error) {
+// rebuild returns a copy of a batch with the decisions carried out.
+func rebuild(data []byte, decisions []Decision) ([]byte, error) {
 	h, err := batch.ParseHeader(data)
 	if err != nil {
 		return nil, err
@@ -144,11 +144,11 @@ func rebuild(data []byte, verdicts []Verdict) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		verdict := verdicts[r.Offset-h.BaseOffset]
-		if verdict == Withdraw {
+		decision := decisions[r.Offset-h.BaseOffset]
+		if decision == Withdraw {
 			continue
 		}
-		if verdict == Archive {
+		if decision == Archive {
 			r.Headers = slices.DeleteFunc(slices.Clone(r.Headers), func(h batch.RecordHeader) bool { return h.Key == batch.HeaderRetain })
 		}
 		if _, err := rest.Append(&r); err != nil { // it cannot be full, since all the records fit before
@@ -156,7 +156,7 @@ func rebuild(data []byte, verdicts []Verdict) ([]byte, error) {
 		}
 	}
 	rebuilt, err := rest.AppendTo(nil, h.Producer)
-	if slices.Contains(verdicts, Archive) {
+	if slices.Contains(decisions, Archive) {
 		batch.MarkLate(rebuilt)
 	}
 	return rebuilt, err
@@ -164,8 +164,8 @@ func rebuild(data []byte, verdicts []Verdict) ([]byte, error) {
 
 // failWithdrawn fails the withdrawn records of a completed batch.
 func (c *collector) failWithdrawn(s *sentBatch) {
-	for i, verdict := range s.verdicts()[:len(s.waiters)] {
-		if w := &s.waiters[i]; verdict == Withdraw && w.c != nil {
+	for i, decision := range s.decisions()[:len(s.waiters)] {
+		if w := &s.waiters[i]; decision == Withdraw && w.c != nil {
 			if w.c.Complete(w.seq, -1, ErrWithdrawn) {
 				c.flushes = append(c.flushes, w.c)
 			}

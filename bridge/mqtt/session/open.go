@@ -52,7 +52,7 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 			return nil, err
 		}
 	}
-	needsEntry := old != nil || c.Will != nil || (c.Expiry > 0 && !c.OnlyResumes)
+	needsEntry := old != nil || c.Will != nil || c.wantsSession()
 	if needsEntry && hasGivenUp {
 		d.mu.Unlock()
 		return nil, ErrAbandoned
@@ -164,9 +164,8 @@ func (d *Durable) newest(ctx context.Context, c *Client) (*entry, error) {
 	// Some MQTT 5 libraries never set Clean Start, although their clients have no session.
 	value, _ := d.c.Table.Newest(c.Key)
 	e, _ := decodeEntry(value)
-	wantsSession := c.Expiry > 0 && !c.OnlyResumes
 	hasSession := e != nil && e.State != nil
-	if d.isStandalone || (!wantsSession && !hasSession) {
+	if d.isStandalone || (!c.wantsSession() && !hasSession) {
 		return e, nil
 	}
 

@@ -167,6 +167,9 @@ type Client struct {
 	State func() *State
 }
 
+// wantsSession reports whether the client gets a new session if it has none to resume.
+func (c *Client) wantsSession() bool { return c.Expiry > 0 && !c.OnlyResumes }
+
 // checkOwner returns an *OwnerError if the client may not use the session of o.
 func (c *Client) checkOwner(o Owner, connected bool) error {
 	if c.MayUseSession == nil || c.MayUseSession(KeyUse{Key: c.Key, Owner: o, Connected: connected}) {

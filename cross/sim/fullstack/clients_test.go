@@ -169,7 +169,7 @@ type withdrawingDevice struct {
 	ended bool
 }
 
-func (d *withdrawingDevice) Review(w ingest.Wait) ingest.Verdict {
+func (d *withdrawingDevice) Review(w ingest.Wait) ingest.Decision {
 	if w.IsStalled && !d.ended {
 		d.ended = true
 		d.p.s.count("connections with withdrawn records")
