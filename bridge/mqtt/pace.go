@@ -25,8 +25,8 @@ const (
 	maxBurstMemory = 32
 	// shortVisit is the number of messages of a device that wakes up to report: that it is online, and a reading.
 	shortVisit = 2
-	// maxAckDelay leaves time for the commit before firmware gives up on a PUBACK. Adafruit's library reports a
-	// failure after 500 ms, and ESP-IDF resends the message after 1 s.
+	// maxAckDelay leaves a margin for a flush that is slower than the recent ones, before firmware gives up on a PUBACK.
+	// The Appender allows for those that it has seen.
 	maxAckDelay = 400 * time.Millisecond
 )
 

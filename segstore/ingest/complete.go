@@ -113,6 +113,7 @@ func (c *collector) releaseBatch(s *sentBatch) {
 	c.hold(s.partition, -s.bytes)
 	c.overdraft.add(-1, s.draws...)
 	c.removeTopics(s)
+	c.sharing.noteCommit(time.Since(s.takenAt))
 	if s.group != nil {
 		c.batchDone(s.group)
 	} else {

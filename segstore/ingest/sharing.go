@@ -22,6 +22,11 @@ const Unawaited = time.Duration(math.MaxInt64)
 const (
 	// maxWait is the longest that a commit is delayed to spare the disk.
 	maxWait = time.Second
+	// ackDeadline is when a record that has waited for others should have its result, if its client waits for that.
+	// Adafruit's library gives up on a PUBACK after 500 ms, and ESP-IDF resends the message after 1 s.
+	ackDeadline = 450 * time.Millisecond
+	// slowCommitMemory is roughly the number of commits for which a slow one shortens the waits.
+	slowCommitMemory = 16
 	// maxSharedBytes is the size at which a commit stops waiting for more records. It fills several pages, even
 	// when compressed, and leaves most of the buffer for a burst.
 	maxSharedBytes = thoroughBytes
@@ -46,6 +51,8 @@ type sharing struct {
 	lastClient string    // the client of the last record
 	isMixed    bool      // a queued record has followed that of another client
 
+	slowCommit time.Duration // how long the slowest recent batch took from Submit to its result, replicas included
+
 	pending []*pendingTopics // of the batches that have no result yet
 }
 
@@ -63,6 +70,12 @@ func (s *sharing) isWaiting() bool { return !s.until.IsZero() }
 func (s *sharing) reset() {
 	s.until = time.Time{}
 	s.isMixed = false
+	s.slowCommit -= s.slowCommit / slowCommitMemory
+}
+
+// noteCommit is called with the time that a batch has taken. The cap makes an outage forgotten as soon as a slow flush.
+func (s *sharing) noteCommit(took time.Duration) {
+	s.slowCommit = max(s.slowCommit, min(took, ackDeadline))
 }
 
 // share updates the start of the next commit for a record that has just been queued. It reports whether the commit
@@ -107,8 +120,12 @@ func (c *collector) waitLimit(from *Sender, p *partition) time.Time {
 	}
 	// Counting from the previous commit spares a rare record the wait.
 	limit := c.lastCommit.Add(maxWait)
-	if from.Patience < time.Until(limit) {
-		return time.Now().Add(from.Patience)
+	patience := from.Patience
+	if patience != Unawaited { // the commit has to fit in too
+		patience = min(patience, ackDeadline-c.sharing.slowCommit)
+	}
+	if patience < time.Until(limit) {
+		return time.Now().Add(patience)
 	}
 	return limit
 }

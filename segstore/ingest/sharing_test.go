@@ -23,10 +23,11 @@ type card struct {
 
 const fixedWindow = 300 * time.Millisecond
 
-// slowJournal counts commits, each of which takes flushTime.
+// slowJournal counts commits, each of which takes flushTime and extraTime.
 type slowJournal struct {
 	*fakeJournal
-	commits atomic.Int64
+	commits   atomic.Int64
+	extraTime atomic.Int64
 }
 
 const flushTime = 5 * time.Millisecond
@@ -34,7 +35,7 @@ const flushTime = 5 * time.Millisecond
 func (j *slowJournal) Submit(batches []*Batch) {
 	j.commits.Add(1)
 	for _, b := range batches {
-		time.AfterFunc(flushTime, func() { b.Done(b) })
+		time.AfterFunc(flushTime+time.Duration(j.extraTime.Load()), func() { b.Done(b) })
 	}
 }
 
@@ -113,7 +114,7 @@ func TestWhoWaitsForOthers(t *testing.T) {
 		}{
 			{"QoS 0", "auto", unawaited, 900 * time.Millisecond},
 			{"a short patience", "auto", Sender{Client: "a", Patience: 200 * time.Millisecond}, 200 * time.Millisecond},
-			{"a long patience", "auto", Sender{Client: "a", Patience: time.Minute}, 900 * time.Millisecond},
+			{"a long patience", "auto", Sender{Client: "a", Patience: time.Minute}, 450 * time.Millisecond},
 			{"no patience", "auto", Sender{Client: "a"}, 0},
 			{"the gateway's own record", "auto", Sender{}, 0},
 			{"the only client", "auto", Sender{Client: "other", Patience: time.Second}, 0},
@@ -129,6 +130,28 @@ func TestWhoWaitsForOthers(t *testing.T) {
 		c.cfg.Budget = nil
 		c.expectWait("a record without a budget", c.send("auto", unawaited), 0)
 	})
+}
+
+// Firmware resends a message after 500 ms without a PUBACK, so the wait and the commit together must take less.
+func TestWaitLeavesRoomForTheCommit(t *testing.T) {
+	patient := Sender{Client: "a", Patience: 400 * time.Millisecond}
+	for _, commit := range []time.Duration{30 * time.Millisecond, 120 * time.Millisecond, 240 * time.Millisecond, 440 * time.Millisecond, time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCard(t, 1)
+			c.journal.extraTime.Store(int64(commit - flushTime))
+			<-c.send("auto", Sender{Client: "other"})
+			took := <-c.send("auto", patient) + flushTime
+			if want := max(commit, min(patient.Patience+commit, ackDeadline)); took != want {
+				t.Errorf("with commits of %s, a record took %s, want %s", commit, took, want)
+			}
+
+			c.journal.extraTime.Store(0)
+			for range 3 * slowCommitMemory {
+				<-c.send("auto", Sender{Client: "other"})
+			}
+			c.expectWait("a record after the disk has recovered", c.send("auto", patient), patient.Patience)
+		})
+	}
 }
 
 func TestWhatEndsTheWait(t *testing.T) {

@@ -65,8 +65,9 @@ type sentBatch struct {
 	waiters []waiter
 
 	partition *partition
-	group     *group // the group waiting for this batch, or nil
-	bytes     int    // charged against the memory limit
+	group     *group    // the group waiting for this batch, or nil
+	bytes     int       // charged against the memory limit
+	takenAt   time.Time // when its commit started
 	draws     []*draw
 	topics    *pendingTopics
 }
@@ -110,8 +111,10 @@ func (c *collector) submit(g *group) {
 func (c *collector) takeBatches(g *group) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	now := time.Now()
 	for _, b := range g.batches {
 		s := c.newSent()
+		s.takenAt = now
 		s.partition = b.partition
 		s.bytes = b.bytes + batchOverhead
 		s.Partition = b.partition.id
