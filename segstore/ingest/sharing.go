@@ -122,12 +122,21 @@ func (c *collector) waitLimit(from *Sender, p *partition) time.Time {
 	limit := c.lastCommit.Add(maxWait)
 	patience := from.Patience
 	if patience != Unawaited { // the commit has to fit in too
-		patience = min(patience, ackDeadline-c.sharing.slowCommit)
+		patience = min(patience, ackDeadline-c.commitTime())
 	}
 	if patience < time.Until(limit) {
 		return time.Now().Add(patience)
 	}
 	return limit
+}
+
+// commitTime returns how much time to leave for the next commit. c.mu must be held.
+func (c *collector) commitTime() time.Duration {
+	if c.acc.cfg.Journal.IsLocal() {
+		return c.sharing.slowCommit
+	}
+	// Unlike the recent ones, it may find a replica in the middle of another gateway's flush.
+	return c.sharing.slowCommit * 3 / 2
 }
 
 // endSharing keeps the queued records from waiting for others. c.mu must be held.

@@ -132,17 +132,25 @@ func TestWhoWaitsForOthers(t *testing.T) {
 	})
 }
 
-// Firmware resends a message after 500 ms without a PUBACK, so the wait and the commit together must take less.
+// Firmware resends a message after 500 ms without a PUBACK, so the wait and the commit together must take less. In a site, a
+// commit may also have to wait for part of another gateway's.
 func TestWaitLeavesRoomForTheCommit(t *testing.T) {
-	patient := Sender{Client: "a", Patience: 400 * time.Millisecond}
-	for _, commit := range []time.Duration{30 * time.Millisecond, 120 * time.Millisecond, 240 * time.Millisecond, 440 * time.Millisecond, time.Second} {
+	const ms = time.Millisecond
+	patient := Sender{Client: "a", Patience: 400 * ms}
+	for _, test := range []struct {
+		isStandalone bool
+		commit, want time.Duration
+	}{
+		{true, 30 * ms, 430 * ms}, {true, 120 * ms, 450 * ms}, {true, 440 * ms, 450 * ms}, {true, time.Second, time.Second},
+		{false, 30 * ms, 430 * ms}, {false, 120 * ms, 390 * ms}, {false, 240 * ms, 330 * ms}, {false, 440 * ms, 440 * ms},
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newCard(t, 1)
-			c.journal.extraTime.Store(int64(commit - flushTime))
+			c.journal.local = test.isStandalone
+			c.journal.extraTime.Store(int64(test.commit - flushTime))
 			<-c.send("auto", Sender{Client: "other"})
-			took := <-c.send("auto", patient) + flushTime
-			if want := max(commit, min(patient.Patience+commit, ackDeadline)); took != want {
-				t.Errorf("with commits of %s, a record took %s, want %s", commit, took, want)
+			if took := <-c.send("auto", patient) + flushTime; took != test.want {
+				t.Errorf("%+v: a record took %s", test, took)
 			}
 
 			c.journal.extraTime.Store(0)
