@@ -23,6 +23,10 @@ type Config struct {
 	Sink  Sink
 	State State
 	DLQ   DLQ
+	// NextDeadLetter returns the first records of a DeadLetter.Branch that are in the DLQ and end after from, or the
+	// zero Range. The drain leaves those to the DLQ, even if a crash or a recreated topic has set its cursor back: the
+	// upstream might accept them now, and then get them again from a retry. It may be nil.
+	NextDeadLetter func(branch string, from int64) Range
 
 	// CutOff reports whether this gateway has lost contact with its site, in which case another gateway may
 	// be sending the same records. It may be nil.

@@ -56,7 +56,7 @@ type State interface {
 
 // DLQ is the dead-letter queue, which stores batches that the upstream rejects permanently.
 type DLQ interface {
-	// Add stores the batch durably. The same batch may be added again after a crash. If Add fails, the
+	// Add stores the batch durably. The same batch may be added again; but see Config.NextDeadLetter. If Add fails, the
 	// partition stops draining, because continuing would lose the records.
 	Add(DeadLetter) error
 }
@@ -64,7 +64,8 @@ type DLQ interface {
 // DeadLetter is a batch of records that the upstream rejects permanently, or a stored batch that is damaged.
 type DeadLetter struct {
 	Partition   metadata.PartitionID
-	FirstOffset int64 // a damaged batch may also contain earlier records, which have been delivered
+	Branch      string // names the log and the leader epoch; with an offset, it identifies a record on every gateway
+	FirstOffset int64  // a damaged batch may also contain earlier records, which have been delivered
 	LastOffset  int64
 	Reason      string // the name of the Kafka error code, or DAMAGED_ON_DISK
 	Detail      string // human-readable error message

@@ -92,6 +92,9 @@ func (a *attempt) tryPrepare() (bool, error) {
 	if ok, err := a.checkFilters(); !ok {
 		return false, err
 	}
+	if ok, err := a.checkDeadLetters(); !ok {
+		return false, err
+	}
 	if a.awaitClock(&h, undated) {
 		return false, nil
 	}
@@ -114,12 +117,15 @@ func (a *attempt) options() rebatch.Options {
 }
 
 // bounds returns the options that determine where the next batch starts and ends. A batch never crosses the
-// end of the flow or either boundary of the suspect records, and a resent batch ends where it did before.
+// end of the flow, a dead letter or either boundary of the suspect records, and a resent batch ends where it did before.
 func (a *attempt) bounds() rebatch.Options {
 	o := rebatch.Options{From: a.next, MaxBytes: minLimit(a.traits.MaxBytes, a.sizeLimit.size()), OriginalTime: a.traits.Times.Replaced}
 	end := a.end
 	if a.next < a.filteredEnd {
 		end = min(end, a.filteredEnd)
+	}
+	if a.next < a.queued.From {
+		end = min(end, a.queued.From)
 	}
 	if sent, ok := a.unacked.containing(a.next); ok {
 		end = min(end, sent.end)

@@ -2,6 +2,7 @@ package drain
 
 import (
 	"cmp"
+	"math"
 	"slices"
 
 	"cistern/bridge/drain/rebatch"
@@ -90,6 +91,27 @@ func (c *checkpoint) beginSeeds(t ProducerSession, log Log) {
 // idPrefix is the partition's [rebatch.IDs].
 func (p *partition) idPrefix(epoch int32) string {
 	return record.LogName(p.id, p.seeds.Log) + "/" + record.BranchName(epoch, p.seeds.at(epoch))
+}
+
+// branchOf returns the [DeadLetter.Branch] of the record at an offset.
+func (p *partition) branchOf(offset int64) string {
+	if metadata.IsRetry(p.id.Stream) { // it has no seeds, but its name is never reused
+		return p.id.String()
+	}
+	return p.idPrefix(EpochAt(p.log, offset))
+}
+
+// EpochAt returns the leader epoch of the record at an offset, without reading it.
+func EpochAt(log Log, offset int64) int32 {
+	epoch, _ := log.EndOffsetForEpoch(math.MaxInt32)
+	for epoch > 0 {
+		earlier, end := log.EndOffsetForEpoch(epoch - 1)
+		if earlier < 0 || end <= offset {
+			break
+		}
+		epoch = earlier
+	}
+	return epoch
 }
 
 // idsFor returns the IDs to add for an upstream, or nil.

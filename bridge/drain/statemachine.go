@@ -596,6 +596,7 @@ type attempt struct {
 	traits       Traits          // the sender's traits when the last batch was built
 	next         int64           // first offset not yet sent in this attempt
 	filteredEnd  int64           // the cursor's mask agrees with the filters below this offset
+	queued       Range           // the next records that are in the dead-letter queue; see checkDeadLetters
 	sentBefore   int64           // flow.sent at the start of the attempt
 	hasAck       bool            // this attempt has had an acknowledgment, so the full window is open
 	hasReported  bool            // see reportDuplicateRange
@@ -1352,8 +1353,7 @@ func (a *attempt) deadLetterBatch(cause error) error {
 }
 
 // deadLetter writes b, which holds the records from the cursor up to next, to the dead-letter queue and advances the
-// cursor past them. Both steps are durable before any later record is sent. A crash between the two causes
-// the same batch to be dead-lettered again.
+// cursor past them. Both steps are durable before any later record is sent.
 func (a *attempt) deadLetter(b []byte, next int64, reason string, cause error) error {
 	if err := a.checkLateRequests(); err != nil {
 		return err
@@ -1361,6 +1361,7 @@ func (a *attempt) deadLetter(b []byte, next int64, reason string, cause error) e
 	first := a.cursor.Position
 	err := a.d.cfg.DLQ.Add(DeadLetter{
 		Partition:   a.id,
+		Branch:      a.branchOf(first),
 		FirstOffset: first,
 		LastOffset:  next - 1,
 		Reason:      reason,
@@ -1371,16 +1372,38 @@ func (a *attempt) deadLetter(b []byte, next int64, reason string, cause error) e
 	if err != nil {
 		return &Error{Kind: Denied, Err: fmt.Errorf("the records at offsets %d to %d were rejected (%s) and can't be dead-lettered: %w", first, next-1, reason, err)}
 	}
+	a.logger.Error("records dead-lettered: the upstream will never accept them", "first", first, "last", next-1, "reason", reason, "error", cause)
+	return a.omitDeadLetters(next)
+}
+
+// checkDeadLetters reports whether the next record may be sent. If the dead-letter queue already has it, the cursor passes
+// it once no batches are in flight.
+func (a *attempt) checkDeadLetters() (maySend bool, err error) {
+	if a.d.cfg.NextDeadLetter == nil {
+		return true, nil
+	}
+	a.queued = a.d.cfg.NextDeadLetter(a.branchOf(a.next), a.next)
+	if isQueued := a.queued.From <= a.next && a.next < a.queued.To; !isQueued {
+		return true, nil
+	}
+	if len(a.inFlight) > 0 {
+		return false, nil
+	}
+	if err := a.checkLateRequests(); err != nil {
+		return false, err
+	}
+	return false, a.omitDeadLetters(min(a.queued.To, a.end))
+}
+
+// omitDeadLetters advances the cursor to next, past records that are in the dead-letter queue.
+func (a *attempt) omitDeadLetters(next int64) error {
+	first := a.cursor.Position
 	after := a.cursor
 	for offset := first + 1; offset <= next; offset++ { // derive the same ID as a gateway that dead-letters them one by one
 		after = after.skipTo(offset)
 	}
 	a.noteOmission(status.OmittedDeadLettered, first, next)
-	if err := a.omitRecords(after, Tallies{DeadLettered: oneRange(next - first)}); err != nil {
-		return err
-	}
-	a.logger.Error("records dead-lettered: the upstream will never accept them", "first", first, "last", next-1, "reason", reason, "error", cause)
-	return errOmitted
+	return cmp.Or(a.omitRecords(after, Tallies{DeadLettered: oneRange(next - first)}), errOmitted)
 }
 
 // omitMissing advances the cursor to offset to, past records that are no longer in the log.
