@@ -23,6 +23,7 @@ import (
 	"cistern/agent/health/warn"
 	"cistern/agent/host/clock"
 	"cistern/agent/host/process"
+	"cistern/agent/kept"
 	"cistern/agent/rollout"
 	"cistern/agent/servers"
 	"cistern/agent/site"
@@ -89,6 +90,7 @@ type Agent struct {
 	retained     *streams.Retained
 	auditedFiles *audit.FileWatch
 	access       *access.Control
+	kept         *kept.Queues
 	upstream     *uplink.Upstream
 	bridges      bridges.Bridges
 	rollouts     *rollout.SiteConfig

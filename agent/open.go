@@ -23,6 +23,7 @@ import (
 	"cistern/agent/health"
 	"cistern/agent/host/clock"
 	"cistern/agent/host/process"
+	"cistern/agent/kept"
 	"cistern/agent/rollout"
 	"cistern/agent/servers"
 	"cistern/agent/site"
@@ -46,6 +47,7 @@ func (a *Agent) open() error {
 		a.openJournal,
 		a.openSite,
 		a.openStreams,
+		a.openKept,
 		a.openAccess,
 		a.openUplink,
 		a.openBridges,
@@ -146,6 +148,22 @@ func (a *Agent) openStreams() error {
 	return check.SaveRoutes(&a.config, a.store)
 }
 
+// openKept opens the queues of the records that wait for an operator.
+func (a *Agent) openKept() error {
+	a.kept = kept.Open(kept.Config{
+		Store:     a.store,
+		Journal:   a.storeConfig(),
+		Site:      a.site,
+		Replicas:  a.site.Replicas,
+		Records:   a.ingest,
+		Table:     a.tables.Open(kept.TableConfig()),
+		IsDiskLow: func() bool { return a.diskQuota.IsLow() || a.site.IsAnyDiskLow() },
+		Report:    a.problems.ReportShortage,
+		Logger:    a.log,
+	})
+	return nil
+}
+
 func (a *Agent) openAccess() (err error) {
 	a.auditedFiles = a.audit.WatchFiles(audit.FilesOf(&a.config))
 	a.access, err = access.Open(&a.config, a.site, a.tables, a.audit, a.log)
@@ -160,7 +178,7 @@ func (a *Agent) openUplink() (err error) {
 		Credentials: &a.credentials,
 		Logger:      a.log,
 		Store:       a.store,
-		Journal:     a.storeConfig(),
+		Kept:        a.kept,
 		Site:        a.site,
 		Replicas:    a.site.Replicas,
 		Quorum:      a.site.Quorum,
@@ -183,6 +201,8 @@ func (a *Agent) openBridges() (err error) {
 		Logs:        a.site.Logs,
 		Routes:      a.routes,
 		Records:     a.ingest,
+		Keeper:      a.kept.Messages,
+		Report:      a.problems.Report,
 		Interest:    a.interest,
 		Logger:      a.log,
 	})
@@ -206,7 +226,7 @@ func (a *Agent) openRollouts() error {
 }
 
 func (a *Agent) tailSource() *tail.Source {
-	return &tail.Source{Store: a.store, Image: a.site.SharedImage, Log: a.site.OpenLog, DLQ: a.upstream.TailDLQ, Interest: a.interest}
+	return &tail.Source{Store: a.store, Image: a.site.SharedImage, Log: a.site.OpenLog, DLQ: a.kept.Letters.Tail, KeptFrom: a.kept.Start, Interest: a.interest}
 }
 
 // Pending commands may pin up to 1/pinDivisor of the store, capped at maxPinBytes.
@@ -259,7 +279,7 @@ func (a *Agent) openServers() (err error) {
 		Records:   a.ingest,
 		Interest:  a.interest,
 		Budget:    a.budget,
-		Rejected:  streams.NewRejected(a.store, a.localIngest),
+		Keeper:    a.kept.Messages,
 		Tables:    a.tables,
 		Sessions:  a.sessions,
 		Routes:    a.routes,

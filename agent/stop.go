@@ -115,11 +115,13 @@ func (a *Agent) handOver(parts *part.Supervisor, limits *stopLimits) error {
 // closeStore closes the journal, which marks the shutdown as clean.
 func (a *Agent) closeStore(limit time.Duration) error {
 	return runWithTimeout(limit, "closing the journal", func() error {
-		if a.upstream == nil {
+		if a.upstream != nil {
+			a.upstream.SaveCounts()
+		}
+		if a.kept == nil {
 			return a.store.Close()
 		}
-		a.upstream.SaveCounts()
-		return errors.Join(a.store.Close(), a.upstream.Close())
+		return errors.Join(a.store.Close(), a.kept.Close())
 	})
 }
 

@@ -267,7 +267,7 @@ func (s *Store) losses() (all []loss) {
 }
 
 // SetWithoutReplicas declares that no other gateway has replicas of this store's logs, so any records the
-// disk loses are permanently gone. It is called on a standalone gateway and for the dead-letter queue, after
+// disk loses are permanently gone. It is called on a standalone gateway, after
 // Release has been called on all logs.
 //
 // If the disk lost records at the end of a log that had already been drained or dropped, the log resumes

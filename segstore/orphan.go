@@ -18,7 +18,7 @@ var ErrNotEmpty = errors.New("the stream has records")
 
 // partitionKeyPrefixes lists the key prefixes of the per-partition state entries written by this and other
 // packages. A full key is the prefix followed by the partition.
-var partitionKeyPrefixes = []string{startPrefix, checkpointPrefix, "drain/", dismissedPrefix, sitePrefix}
+var partitionKeyPrefixes = []string{startPrefix, checkpointPrefix, "drain/", "kept/", dismissedPrefix, sitePrefix}
 
 const (
 	startPrefix      = "start/"

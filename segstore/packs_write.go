@@ -192,7 +192,7 @@ func (w *packWriter) writeFile(p *pack, out *packFile, span offsets, read source
 func (w *packWriter) fill(p *pack, out *packFile, span offsets, read source) (err error) {
 	r := w.repacker
 	limits := packed.Limits{FileBytes: r.pool.size, BlockBytes: blockBytes(r.pool.size), BlockAge: math.MaxInt64}
-	if metadata.IsTable(w.log.Partition().Stream) {
+	if stream := w.log.Partition().Stream; metadata.IsTable(stream) && !metadata.IsKept(stream) {
 		limits.BlockAge = 0 // superseded values are deleted by whole blocks
 	}
 	arrivals := w.log.newArrivalReader()

@@ -143,7 +143,8 @@ func (s *Store) hasLocalStream() bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	for _, c := range s.streams {
-		if !c.Drains() && !metadata.IsReserved(c.Name) {
+		// Without a reserve, a full store could not be drained past a record that the upstream rejects.
+		if c.Name == metadata.DeadLettersStream || (!c.Drains() && !metadata.IsReserved(c.Name)) {
 			return true
 		}
 	}

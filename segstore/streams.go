@@ -145,8 +145,11 @@ func (s *Store) bindStream(rec *streamRecord) {
 }
 
 // isSiteOnly reports whether a stream's records are kept by retention alone. By contrast, table records are
-// kept until Release, unless the stream has been orphaned.
+// kept until Release, unless the stream has been orphaned. Those that wait for an operator are kept even then.
 func isSiteOnly(c *metadata.StreamConfig) bool {
+	if metadata.IsKept(c.Name) {
+		return false
+	}
 	return !c.Drains() && (!metadata.IsReserved(c.Name) || metadata.IsGatewayLocal(c.Name))
 }
 

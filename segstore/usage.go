@@ -42,18 +42,13 @@ func (s *Store) Usage() Usage {
 		if l.siteOnly.Load() || metadata.IsTable(c.Name) {
 			continue
 		}
-		packedBytes, journalBytes := l.backlogBytes()
-		appended := l.get(&l.growth.appended)
-		gr := &l.growth
-		stale := appended-gr.sampled > min(gr.sampled, usageSampleInterval)
-		needsFirstSample := gr.ratio == 0 && journalBytes > 0
-		if (stale || needsFirstSample) && samples < maxUsageSamples {
-			end := l.EndOffset()
-			gr.ratio = l.sampleRatio(offsets{end - usageSampleRecords, end}, blockBytes(s.cfg.SegmentBytes), false)
-			gr.sampled = appended
+		bytes, hasSampled := l.unreleasedBytes(samples < maxUsageSamples)
+		u.BacklogBytes += bytes
+		if hasSampled {
 			samples++
 		}
-		u.BacklogBytes += packedBytes + int64(gr.ratio*float64(journalBytes))
+		appended := l.get(&l.growth.appended)
+		gr := &l.growth
 		if gr.ratio > 0 && c.Drains() {
 			s.added += gr.ratio * float64(appended-gr.counted)
 			gr.counted = appended
@@ -61,6 +56,31 @@ func (s *Store) Usage() Usage {
 	}
 	u.AddedBytes = int64(s.added)
 	return u
+}
+
+// UnreleasedBytes returns the disk space that the records from Released on take once repacked. It is estimated like
+// Usage.BacklogBytes, and may read the log's latest records.
+func (l *Log) UnreleasedBytes() int64 {
+	l.store.usageMu.Lock()
+	defer l.store.usageMu.Unlock()
+	bytes, _ := l.unreleasedBytes(true)
+	return bytes
+}
+
+// unreleasedBytes implements UnreleasedBytes. It measures the compression ratio if that is due and maySample is set.
+// Store.usageMu must be held.
+func (l *Log) unreleasedBytes(maySample bool) (bytes int64, hasSampled bool) {
+	packedBytes, journalBytes := l.backlogBytes()
+	appended := l.get(&l.growth.appended)
+	gr := &l.growth
+	stale := appended-gr.sampled > min(gr.sampled, usageSampleInterval)
+	needsFirstSample := gr.ratio == 0 && journalBytes > 0
+	if hasSampled = (stale || needsFirstSample) && maySample; hasSampled {
+		end := l.EndOffset()
+		gr.ratio = l.sampleRatio(offsets{end - usageSampleRecords, end}, blockBytes(l.store.cfg.SegmentBytes), false)
+		gr.sampled = appended
+	}
+	return packedBytes + int64(gr.ratio*float64(journalBytes)), hasSampled
 }
 
 // capacity returns Usage.CapacityBytes.

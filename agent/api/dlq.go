@@ -21,7 +21,8 @@ type DLQ struct {
 	Reasons []Rejection      `json:"reasons"`           // all rejections by reason, most recent last
 	Retries []Retry          `json:"retries,omitempty"` // retries in progress
 
-	Problem string `json:"problem,omitempty"` // why the dead-letter queue can't be opened
+	Unreplicated int64  `json:"unreplicated,omitempty"` // the records that only this gateway has so far; they are in no other field but Records
+	Problem      string `json:"problem,omitempty"`      // why the dead letters of an earlier version can't be read
 }
 
 // Rejection counts the records that the upstream rejected for one reason.
@@ -80,6 +81,9 @@ func (d *DLQ) String() string {
 	}
 	for _, r := range slices.Backward(d.Reasons) {
 		reasons = append(reasons, fmt.Sprintf("%s for %s", human.Count(r.Records), r.Reason))
+	}
+	if d.Unreplicated > 0 {
+		streams = append(streams, human.Plural(d.Unreplicated, "record")+" that this gateway has yet to replicate")
 	}
 	text := human.Names(streams)
 	if len(reasons) > 1 {

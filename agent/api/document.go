@@ -35,6 +35,7 @@ type Document struct {
 	Downlink   *status.Downlink `json:"downlink,omitempty"`    // nil without [downlink]
 	SiteConfig *SiteConfigState `json:"site_config,omitempty"` // nil if there is no site config
 	DLQ        *DLQ             `json:"dlq,omitempty"`         // nil if the dead-letter queue is empty
+	Rejected   *Rejected        `json:"rejected,omitempty"`    // nil if the site keeps no rejected messages
 
 	PossibleDuplicates status.InDoubtList `json:"possible_duplicates,omitzero"` // records that may have arrived twice, or after newer ones
 
@@ -85,7 +86,7 @@ type Stream struct {
 	Dropped      int64       `json:"records_dropped"`       // deleted by retention before they were drained
 	Lost         int64       `json:"records_lost"`          // lost by the disk before they were drained, with no copy on another gateway
 	DeadLettered int64       `json:"records_dead_lettered"` // total ever rejected by the upstream
-	InDLQ        int64       `json:"records_in_dlq"`        // currently in this gateway's dead-letter queue
+	InDLQ        int64       `json:"records_in_dlq"`        // currently in the dead-letter queue
 	Backlog      Backlog     `json:"backlog"`
 	Unacked      *Unacked    `json:"unacked,omitempty"` // nil for a standalone gateway
 	Partitions   []Partition `json:"partitions"`
@@ -103,7 +104,7 @@ type Partition struct {
 	DroppedSeconds float64 `json:"dropped_seconds"`                 // gateway uptime since the last drop, summed across restarts
 	Lost           int64   `json:"records_lost"`
 	LostUnknown    int64   `json:"lost_unknown_bytes,omitempty"` // size of a lost journal tail, which may have held more records
-	InDLQ          int64   `json:"records_in_dlq"`               // currently in this gateway's dead-letter queue
+	InDLQ          int64   `json:"records_in_dlq"`               // currently in the dead-letter queue
 	Backlog        Backlog `json:"backlog"`
 	status.PartitionDrain
 	Replication
@@ -195,7 +196,7 @@ type MQTT struct {
 
 	ReceivedPerSecond float64 `json:"received_per_second"` // from devices and bridges, in the last 30 seconds
 
-	RejectedStored   int64             `json:"rejected_stored"` // messages in this gateway's stream cistern.rejected
+	RejectedStored   int64             `json:"rejected_stored"` // messages in the stream cistern.rejected
 	ConnectsRejected int64             `json:"connects_rejected"`
 	Problems         []problem.Problem `json:"problems,omitempty"` // devices and messages that are currently rejected, with the reasons
 }

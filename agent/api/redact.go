@@ -42,6 +42,7 @@ func (d *Document) WithoutDevices() *Document {
 		q.Reasons = allEdited(q.Reasons, func(r *Rejection) { redact(&r.Detail) })
 		q.Retries = allEdited(q.Retries, func(r *Retry) { redact(&r.Error) })
 	})
+	d.Rejected = edited(d.Rejected, func(r *Rejected) { redact(&r.Client, &r.Topic, &r.Reason) })
 	d.Bridges = allEdited(d.Bridges, func(b *Bridge) {
 		redact(&b.Error)
 		b.Outbound = edited(b.Outbound, func(out *status.BridgeOutbound) { redact(&out.Stalled) })

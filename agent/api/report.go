@@ -98,6 +98,7 @@ type Delivery struct {
 	// LacksEarlier means that the cluster was replaced unexpectedly, and lacks records; see status.LeftBehind.
 	LacksEarlier bool `json:"lacks_earlier,omitempty"`
 
+	HasRejected        bool  `json:"has_rejected,omitempty"` // the site keeps messages that may still be sent
 	HasDeadLetters     bool  `json:"has_dead_letters,omitempty"`
 	DeletedDeadLetters int64 `json:"deleted_dead_letters,omitempty"` // by operators, since the data directory was created
 

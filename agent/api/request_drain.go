@@ -5,6 +5,7 @@ import (
 
 	"cistern/bridge/drain/preflight"
 	"cistern/gossip/base/fault"
+	"cistern/gossip/metadata"
 )
 
 // Admin requests for the drain.
@@ -14,7 +15,7 @@ var (
 	PauseDrain = endpoint[PauseRequest, PauseResponse](Route{Pattern: "POST /api/v1/drain/pause", Unsupported: ErrNoUplink, BetweenGateways: true, FromWebUI: true})
 	// SkipDrain makes the drain of a partition skip records.
 	SkipDrain = endpoint[SkipRequest, SkipResponse](Route{Pattern: "POST /api/v1/drain/skip", Unsupported: ErrNoUplink})
-	// RetryDrain sends dead-lettered records upstream again.
+	// RetryDrain sends dead-lettered records upstream again, and the rejected messages that are allowed now.
 	RetryDrain = endpoint[RetryRequest, RetryResponse](Route{Pattern: "POST /api/v1/drain/retry", Unsupported: ErrNoUplink, BetweenGateways: true})
 	// CheckUpstream tests each step of a new connection from the gateway to its upstream. It writes nothing there.
 	CheckUpstream = endpoint[struct{}, preflight.Report](Route{Pattern: "POST /api/v1/uplink/check", Unsupported: ErrNoUplink, BetweenGateways: true, ReadOnly: true, Unaudited: true})
@@ -78,15 +79,22 @@ type SkipResponse struct {
 	LastTime  time.Time `json:"last_time,omitzero"`  // of the last record; likewise
 }
 
-// RetryRequest resends the dead-lettered records of partitions.
+// RetryRequest resends the dead-lettered records and the rejected messages that belong to partitions.
 type RetryRequest struct {
-	Stream    string `json:"stream"`          // "": every stream
+	Stream    string `json:"stream"`          // "": every stream; cistern.dlq or cistern.rejected: all of that kind
 	Partition int32  `json:"partition"`       // or AllPartitions for all of them
-	Local     bool   `json:"local,omitempty"` // only this gateway's dead letters; otherwise it also asks the other gateways in the site
+	Local     bool   `json:"local,omitempty"` // only dead letters, and without asking the gateways that have some to themselves
+}
+
+// Selects reports whether the request applies to a partition.
+func (r *RetryRequest) Selects(p metadata.PartitionID) bool {
+	return (r.Stream == "" || r.Stream == p.Stream) && (r.Partition == AllPartitions || r.Partition == p.Partition)
 }
 
 // RetryResponse is the result of a RetryRequest.
 type RetryResponse struct {
 	Done   list[Retry]  `json:"done"`
 	Failed list[string] `json:"failed"` // other gateways with dead letters that did not accept the request, each with the reason
+
+	Rejected *RejectedRetry `json:"rejected,omitempty"` // nil if the site keeps no rejected messages
 }

@@ -258,7 +258,7 @@ var Definitions = []Definition{
 		"Correct the credentials or the TLS setup. A new password locks out all who use the old one:", "cistern user add USER"},
 		Area: AreaDevices, Private: true, One: "%s is rejected"},
 	{Warning: Warning{RequestsRejected, Warn, "messages or subscriptions are denied",
-		"Correct the device or the ACL. To see the messages that were kept:", "cistern tail --stream cistern.rejected --from beginning"},
+		"Correct the device, the ACL or the route.", ""},
 		Area: AreaDevices, Private: true},
 	{Warning: Warning{QuotaExceeded, Warn, "devices have reached a limit",
 		"See docs/reference/limits.md for each limit, and what to do about it.", ""},

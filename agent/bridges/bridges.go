@@ -29,6 +29,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/source"
 	"cistern/bridge/mqtt/topicmap"
+	"cistern/bridge/problem"
 	"cistern/bridge/record"
 	"cistern/bridge/status"
 	"cistern/gossip/metadata"
@@ -53,6 +54,8 @@ type Config struct {
 	Logs        *sitelog.Logs
 	Routes      mqtt.Routes
 	Records     *ingest.Accumulator
+	Keeper      source.Keeper
+	Report      func(problem.Problem)
 	Interest    *interest.Registry
 	Logger      *slog.Logger
 }
@@ -128,6 +131,8 @@ func New(c Config) (all Bridges, err error) {
 			b.Dial, b.limiter = c.Uplink.Share()
 		}
 		b.Origin = c.Site.Origin
+		b.Keeper = c.Keeper
+		b.Report = c.Report
 		if c.ACL != nil {
 			b.Permissions = c.ACL.Permissions(b.Name, "")
 		}
@@ -285,6 +290,16 @@ func (bs Bridges) FindLoop(ctx context.Context, address netip.Addr, notice, filt
 		}
 	}
 	return ""
+}
+
+// LocalTopic implements mqtt.Bridges.
+func (bs Bridges) LocalTopic(name string, rejected *batch.Record) (string, error) {
+	for _, b := range bs {
+		if b.Name == name {
+			return b.LocalTopic(rejected)
+		}
+	}
+	return "", fmt.Errorf("there is no bridge %q anymore", name)
 }
 
 // Status returns the status of each bridge.

@@ -8,28 +8,37 @@ import (
 	"cistern/agent/api"
 	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
+	"cistern/gossip/metadata"
 )
 
-const drainRetryHelp = `Retry resends records from the dead-letter queue, which holds the records that
-the upstream rejected. Fix the cause upstream first: "cistern status" shows it.
-Retry sends all dead letters, or those of one stream or partition.
+const drainRetryHelp = `Retry sends the records that wait for you. Fix the cause first: "cistern status"
+shows it. There are two kinds:
+
+    cistern.rejected  messages that the site has rejected, but had to
+                      acknowledge. Those that the ACL and the routes allow now
+                      are stored in their streams. Subscribers don't get them.
+    cistern.dlq       dead letters: records that the upstream has rejected
+
+Retry sends all of them, one kind, or those of one stream or partition.
 
     $ cistern drain retry
-    $ cistern drain retry mqtt
+    $ cistern drain retry cistern.dlq
     $ cistern drain retry mqtt/3
 
 They are sent alongside new records, in order, once each, and with their
-original timestamps. Records that are rejected again return to the dead-letter
-queue. "cistern status" shows how many remain. A retry continues after a restart
-until all records have been sent.
+original timestamps. Those that are rejected again go on waiting. A retry
+continues after a restart or on another gateway, and "cistern status" shows how
+many records remain.
 
-In a site, each gateway has its own dead-letter queue, and all of them retry.
+A denied message may be hostile. Look at them before you send them:
+
+    $ cistern tail --stream cistern.rejected --from beginning --follow=false
 `
 
 func newDrainRetry() *cobra.Command {
 	return gatewayCommand(&cobra.Command{
 		Use:   "retry [STREAM[/PARTITION]]",
-		Short: "resend records that the upstream rejected",
+		Short: "send records that the upstream or the site rejected",
 		Long:  drainRetryHelp,
 		Args:  arguments(0, 1, "one STREAM or STREAM/PARTITION at most"),
 	}, func(c *cobra.Command, client *api.Client, args []string) error {
@@ -44,12 +53,30 @@ func newDrainRetry() *cobra.Command {
 		for _, r := range resp.Done {
 			writeLine(c.OutOrStdout(), "sending again: %s of %s", human.Plural(r.Records, "record"), r.Partition)
 		}
+		if resp.Rejected != nil {
+			writeLine(c.OutOrStdout(), "%s", rejectedRetryText(resp.Rejected))
+		}
 		switch {
 		case len(resp.Failed) > 0:
 			return withHint(fault.OutcomeUnknown.Errorf("not all dead-lettered records are being resent; these gateways did not accept the request: %s", strings.Join(resp.Failed, ", ")), retryHint)
-		case len(resp.Done) == 0:
+		case len(resp.Done) > 0 || resp.Rejected != nil:
+		case stream == metadata.RejectedStream:
+			writeLine(c.OutOrStdout(), "there are no rejected messages")
+		default:
 			writeLine(c.OutOrStdout(), "there are no dead-lettered records")
 		}
 		return nil
 	})
+}
+
+// rejectedRetryText describes how far a retry of rejected messages has come.
+func rejectedRetryText(r *api.RejectedRetry) string {
+	text := "sent " + human.Plural(r.Sent, "rejected message")
+	switch {
+	case r.Running:
+		return text + " so far; the site goes on, and `cistern status` shows how many remain"
+	case r.Left > 0:
+		return text + "\nstill rejected: " + human.Plural(r.Left, "message") + ", such as " + human.Printable(r.Reason)
+	}
+	return text
 }

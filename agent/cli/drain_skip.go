@@ -29,8 +29,10 @@ Or skip all records of a partition, below an offset or up to its current end:
     $ cistern drain skip mqtt/3 --to 4711
     $ cistern drain skip mqtt/3 --to end --reason 'test data of the installation'
 
-Skip can also delete all records in this gateway's dead-letter queue:
+Skip can also delete all rejected messages that the site keeps, or all of its
+dead letters:
 
+    $ cistern drain skip cistern.rejected --to end
     $ cistern drain skip cistern.dlq --to end
 `
 
@@ -59,11 +61,12 @@ func newDrainSkip() *cobra.Command {
 		if len(args) == 0 || len(selection.streams) > 0 {
 			return usageError("use --topic, --since or --until, or STREAM/PARTITION with --to", "no records are selected")
 		}
-		if strings.TrimSuffix(args[0], "/0") == metadata.DLQStream {
+		if stream := strings.TrimSuffix(args[0], "/0"); keptNouns[stream] != "" {
 			if to != "end" {
-				return usageError("add --to end", "dead-lettered records can only be deleted all at once")
+				return usageError("add --to end", "%ss can only be deleted all at once", keptNouns[stream])
 			}
-			return skipDeadLettered(c, client, req)
+			req.Stream = stream
+			return skipKept(c, client, req)
 		}
 		id, err := parsePartition(args[0])
 		if err != nil {
@@ -134,16 +137,20 @@ func skip(c *cobra.Command, client *api.Client, id metadata.PartitionID, req api
 	return printf(c, "skipped %s of %s; the drain continues at offset %d\n", human.Plural(done.Records, "record"), id, done.Next)
 }
 
-// skipDeadLettered is skip for the dead-letter queue.
-func skipDeadLettered(c *cobra.Command, client *api.Client, req api.SkipRequest) error {
-	req.Stream = metadata.DLQStream
+// keptNouns names the records of the streams that wait for an operator.
+var keptNouns = map[string]string{metadata.DLQStream: "dead-lettered record", metadata.RejectedStream: "rejected message"}
+
+// skipKept is skip for those streams.
+func skipKept(c *cobra.Command, client *api.Client, req api.SkipRequest) error {
+	noun := keptNouns[req.Stream]
+	req.To = api.SkipToEnd
 	req.DryRun = true
 	resp, err := api.SkipDrain.Send(c.Context(), client, req)
 	if err != nil {
 		return err
 	}
 	if resp.Records > 0 {
-		writeLine(c.ErrOrStderr(), "%s will be deleted and never sent upstream.", human.Plural(resp.Records, "dead-lettered record"))
+		writeLine(c.ErrOrStderr(), "%s will be deleted and never sent upstream.", human.Plural(resp.Records, noun))
 		if err := confirm(c, req.Stream); err != nil {
 			return err
 		}
@@ -153,7 +160,7 @@ func skipDeadLettered(c *cobra.Command, client *api.Client, req api.SkipRequest)
 			return err
 		}
 	}
-	return writeLine(c.OutOrStdout(), "deleted %s", human.Plural(resp.Records, "dead-lettered record"))
+	return writeLine(c.OutOrStdout(), "deleted %s", human.Plural(resp.Records, noun))
 }
 
 // describeRange describes a range of records: their number, offsets and times.

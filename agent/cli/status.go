@@ -242,8 +242,8 @@ func showInternals(b *strings.Builder, p colors, d *api.Document, v *fleet.View)
 	if d.Kafka != nil {
 		t.add("kafka", fmt.Sprintf("%s; %s", d.Kafka.Address, human.Plural(int64(d.Kafka.Clients), "connection")))
 	}
-	if n := d.MQTT.RejectedStored; n > 0 {
-		t.add("rejected", fmt.Sprintf("%s kept: `cistern tail --stream cistern.rejected --from beginning`", human.Plural(n, "message")))
+	if r := d.Rejected; r != nil {
+		t.add("rejected", fmt.Sprintf("%s kept, in %s of %s", human.Plural(r.Messages, "message"), human.Bytes(r.Bytes), human.Bytes(r.MaxBytes)))
 	}
 	if s := d.SiteConfig; s != nil && s.Revision > 0 {
 		t.add("config", fmt.Sprintf("revision %d for all gateways: `cistern config show`", s.Revision))

@@ -38,11 +38,11 @@ any may be missing. TIME is an age such as 10m or 2d, or a local time such as
 "2026-03-01 14:00". It is compared with the records' timestamps, which come from
 the gateways' clocks.
 
-The stream cistern.rejected holds the messages that this gateway rejected, each
-with the reason: the topic begins with $, the client has no permission to
-publish to it, or the message is too large. The stream cistern.dlq holds this
-gateway's records that the upstream rejected, each with its partition and the
-reason.
+The stream cistern.rejected holds the messages that the site has rejected and
+keeps, each with the reason: the client has no permission to publish to its
+topic, the topic has no route, or the message is too large. The stream
+cistern.dlq holds the records that the upstream rejected, each with its
+partition and the reason.
 
 Records are printed in time order, except that those of one commit are grouped
 by partition. All printed records are on disk and acknowledged. In a site, tail

@@ -35,7 +35,7 @@ const AnyGateway = ""
 var (
 	upstreamCommands = []string{"cistern verify", "cistern fleet"} // their hints say how to reach Kafka
 	operatorCommands = []string{"cistern user ", "cistern config "}
-	gatewayCommands  = []string{"cistern check", "cistern tail --stream cistern.", "cistern drain skip cistern.dlq"} // each gateway has its own result
+	gatewayCommands  = []string{"cistern check"} // each gateway has its own result
 )
 
 // quotedCommand matches a command in a text, and the start of its place if that follows.

@@ -47,6 +47,8 @@ func (g *Gateway) completeness(now time.Time) Completeness {
 	switch {
 	case r.Delivery.HasDeadLetters:
 		return Completeness{Note: g.Name + " has dead letters"}
+	case r.Delivery.HasRejected:
+		return Completeness{Note: g.Name + " keeps rejected messages"}
 	case r.Delivery.LacksEarlier:
 		return Completeness{Note: "earlier records went to a previous Kafka cluster"}
 	case r.Clock == "unset" || ahead.Abs() > api.MaxClockError:

@@ -31,6 +31,7 @@ var (
 	MQTT          = ID{name: "mqtt", stage: Servers, cancelEarly: true}
 	VirtualIP     = ID{name: "virtual IP", stage: Servers}
 	Users         = ID{name: "users", stage: Servers}
+	Kept          = ID{name: "kept records", stage: Servers, cancelEarly: true}
 	AuditLog      = ID{name: "audit log", stage: Servers}
 	Sessions      = ID{name: "sessions", stage: Servers}
 	Commands      = ID{name: "commands", stage: Servers}
@@ -38,6 +39,7 @@ var (
 	Kafka         = ID{name: "kafka", stage: Servers, cancelEarly: true}
 	Reports       = ID{name: "reports", stage: Servers, cancelEarly: true}
 	Roster        = ID{name: "roster", stage: Servers, cancelEarly: true}
+	Retries       = ID{name: "retries", stage: Servers, cancelEarly: true}
 	Relay         = ID{name: "relay", stage: Servers}
 	Interest      = ID{name: "interest", stage: Servers}
 	Retained      = ID{name: "retained messages", stage: Servers}
@@ -52,7 +54,6 @@ var (
 	Watch        = ID{name: "watch", stage: Storage}
 	Board        = ID{name: "board", stage: Storage}
 	SiteConfig   = ID{name: "site config", stage: Storage, cancelEarly: true}
-	Retries      = ID{name: "retries", stage: Storage}
 	Clock        = ID{name: "clock", stage: Storage}
 	Tables       = ID{name: "tables", stage: Storage}
 	Forwarder    = ID{name: "forwarder", stage: Storage}

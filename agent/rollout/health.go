@@ -50,7 +50,7 @@ type Flow struct {
 
 	Uplinks       int      `json:"uplinks,omitempty"`      // gateways that were connected to the upstream
 	Stuck         []string `json:"stuck,omitempty"`        // partitions that were not drained although Uplinks is not 0
-	DeadLetters   int64    `json:"dead_letters,omitempty"` // records in the dead-letter queues; -1 if they were growing
+	DeadLetters   int64    `json:"dead_letters,omitempty"` // records in the dead-letter queue; -1 if it was growing
 	ReadsCommands bool     `json:"commands,omitempty"`
 }
 
@@ -346,7 +346,7 @@ func (s siteState) rejectedConnects() (n int64) {
 func (s siteState) deadLetters() (n int64) {
 	for _, d := range s {
 		if d.DLQ != nil {
-			n += d.DLQ.Records
+			n = max(n, d.DLQ.Records) // each gateway has a replica
 		}
 	}
 	return n

@@ -16,6 +16,7 @@ import (
 	"cistern/bridge/mqtt/session"
 	"cistern/gossip/base/fault"
 	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 	"cistern/segstore/table"
 )
@@ -35,7 +36,7 @@ func (s *Servers) newMQTTConfig(version string) mqtt.Config {
 		Routes:    s.Routes,
 		Appender:  s.Records,
 		Hurry:     s.Records.Hurry,
-		Rejected:  s.Rejected,
+		Keeper:    s.Keeper,
 		Disks:     disks{&s.Parts},
 		DiskQuota: s.DiskQuota,
 		Origin:    s.Site.Origin,
@@ -97,6 +98,15 @@ func (s *Servers) newMQTT() *mqtt.Server {
 	server := mqtt.New(c)
 	s.sessions.Attach(server)
 	return server
+}
+
+// Readmit implements kept.Judge. Listen must have been called.
+func (s *Servers) Readmit(kept *batch.Record, retryID string) (metadata.PartitionID, batch.Record, error) {
+	p, r, err := s.MQTT().Readmit(kept, retryID)
+	if !s.admitsClients { // its ACL may be outdated
+		err = errors.New(s.config.Gateway.Name + " does not run the site's config")
+	}
+	return p, r, err
 }
 
 // disks implements mqtt.Disks.

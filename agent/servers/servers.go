@@ -42,7 +42,7 @@ type Parts struct {
 	Records   *ingest.Accumulator
 	Interest  *interest.Registry
 	Budget    *ingest.Budget // nil if the disk does not wear
-	Rejected  *streams.Rejected
+	Keeper    mqtt.Keeper
 	Tables    *streams.Tables
 	Sessions  *table.Table
 	Routes    *streams.Routes

@@ -38,7 +38,6 @@ func (s *Servers) mqttStatus(server *mqtt.Server) api.MQTT {
 	}
 	out.Clients = int64(server.Connections())
 	out.Problems = server.Problems()
-	out.RejectedStored = s.Rejected.Count()
 	if s.config.Kafka.Address != "" {
 		out.Problems = append(out.Problems, s.kafka.Warnings()...)
 	}

@@ -34,12 +34,15 @@ type Core struct {
 	log      *slog.Logger
 	lastStop *metadata.Image // the metadata at the last shutdown
 
+	storeBytes int64 // what the store could use at the start
+
 	backlog      atomic.Value // the metadata.BacklogPolicy in effect
 	replicaError atomic.Value // string: the reason that a replica can't be stored locally, or ""
 }
 
 func newCore(c Config) *Core {
 	core := &Core{cfg: c, config: c.Config, name: c.Config.Gateway.Name, store: c.Store, log: c.Logger}
+	core.storeBytes = c.Store.UsableBytes()
 	core.replicaError.Store("")
 	core.openBacklogPolicy()
 	return core

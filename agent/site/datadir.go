@@ -15,6 +15,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/host/process"
+	"cistern/agent/kept"
 	"cistern/gossip"
 	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
@@ -134,7 +135,7 @@ func (d *Dir) startNewLogs(o *logOwner) error {
 	complete := o.IsSite && len(replica.Unclean(d.Store)) == 0
 	offsets := sumOffsets(d.Store)
 	if o.IsSite && isRemovedCleanly(d.Store.State(), o.Site) {
-		if err := replica.TruncateUnacked(d.Store); err != nil {
+		if err := errors.Join(replica.TruncateUnacked(d.Store), kept.LeaveToSite(d.Store)); err != nil {
 			return err
 		}
 	}

@@ -415,7 +415,7 @@ func (s *ReplicatedSite) gossipUpdate() func(*gossip.Meta) {
 	// Only its own: gateways that repeated each other's warning would keep it alive forever.
 	drainStopped := s.cfg.Health.HasOwn(api.DrainStopped)
 	sendingOrphans := streamBits(s.uplink.SendingOrphans()...)
-	deadLetters := s.uplink.DeadLettered()
+	deadLetters, _ := s.uplink.Unreplicated()
 	free, _ := vfs.OS.Free(s.config.Gateway.Data) // 0 if unknown
 	free = free >> diskFreeShift << diskFreeShift
 	diskFailed := s.store.WritesFail()

@@ -36,6 +36,17 @@ func (s *ReplicatedSite) checkPeerSegments(gateway string, batchBytes int) error
 	return nil
 }
 
+// SmallestStore returns the lowest limit on the size of a store, among the gateways that gossip theirs.
+func (s *ReplicatedSite) SmallestStore() int64 {
+	smallest := s.storeBytes
+	for _, m := range s.Gossip.Members() {
+		if m.Meta.StoreBytes > 0 && m.State.Present() {
+			smallest = min(smallest, m.Meta.StoreBytes)
+		}
+	}
+	return smallest
+}
+
 // checkSegment returns an error if a large batch does not fit the segments of a gateway.
 func checkSegment(gateway string, segmentBytes int64, batchBytes int) error {
 	if segmentBytes < min(int64(batchBytes)+segmentReserve, segstore.DefaultSegmentBytes) {

@@ -122,7 +122,13 @@ func (s *ReplicatedSite) withdrawLoss(ctx context.Context) {
 
 // unreplicated returns the current value for metadata.Member.Unreplicated.
 func (s *ReplicatedSite) unreplicated() int64 {
-	return s.uplink.DeadLettered() + unadoptedBacklog(s.store, s.Quorum.Image())
+	return s.unreplicatedKept() + unadoptedBacklog(s.store, s.Quorum.Image())
+}
+
+// unreplicatedKept returns the number of records that wait for an operator, and that only this gateway has.
+func (s *ReplicatedSite) unreplicatedKept() int64 {
+	letters, messages := s.uplink.Unreplicated()
+	return letters + messages
 }
 
 // unadoptedBacklog returns the number of undrained records in a store's orphaned logs that the site has not adopted.

@@ -42,11 +42,11 @@ type fakeGateway struct {
 	deadLetters            int64
 }
 
-func (g fakeGateway) IsLow() bool              { return g.isDiskLow }
-func (fakeGateway) IsFull() bool               { return false }
-func (fakeGateway) UplinkState() string        { return "" }
-func (g fakeGateway) SendingOrphans() []string { return g.sendingOrphans }
-func (g fakeGateway) DeadLettered() int64      { return g.deadLetters }
+func (g fakeGateway) IsLow() bool                { return g.isDiskLow }
+func (fakeGateway) IsFull() bool                 { return false }
+func (fakeGateway) UplinkState() string          { return "" }
+func (g fakeGateway) SendingOrphans() []string   { return g.sendingOrphans }
+func (g fakeGateway) Unreplicated() (_, _ int64) { return g.deadLetters, 0 }
 
 func (g fakeGateway) State() (s configdata.State) {
 	if g.siteConfig != "" {

@@ -123,7 +123,8 @@ func (s *ReplicatedSite) open() error {
 		VIP:     gossip.Host{Name: s.config.VIPName(), Addr: c.VIP().Addr()},
 		Profile: gossipProfile, Logger: s.log, Busy: s.newActivity(), Remembered: func() []string { return s.addressBook.Load().addresses() },
 		Meta: gossip.Meta{Address: s.Address, Zone: c.Zone, Version: s.cfg.Version, BootstrapExpect: s.expect(), SiteID: s.ID(), RareHeartbeats: s.allowsRareHeartbeats(),
-			SegmentBytes: s.config.Internal.SegmentBytes, NeedsSiteConfig: s.cfg.SiteConfig.State().Current.HasOptions() || s.NeedsSiteConfig()},
+			SegmentBytes: s.config.Internal.SegmentBytes, StoreBytes: s.storeBytes,
+			NeedsSiteConfig: s.cfg.SiteConfig.State().Current.HasOptions() || s.NeedsSiteConfig()},
 	}); err != nil {
 		return listen.Explain(listen.KeyGossip, err)
 	}

@@ -60,7 +60,7 @@ func (s *ReplicatedSite) withdrawReturned(ctx context.Context) {
 		return
 	}
 	disproved := slices.DeleteFunc(slices.Clone(image.Losses), func(l metadata.Loss) bool { return !s.cfg.isDisk(l.Missing) })
-	if len(disproved) == 0 || !hasDrainedOldRecords(s.store, image, node) || s.uplink.DeadLettered() > 0 {
+	if len(disproved) == 0 || !hasDrainedOldRecords(s.store, image, node) || s.unreplicatedKept() > 0 {
 		return
 	}
 	if _, err := s.Propose(ctx, metadata.Change{DismissLosses: &metadata.DismissLosses{Losses: disproved}}); err == nil { // the next check retries

@@ -43,7 +43,7 @@ type DiskQuota interface {
 type Uplink interface {
 	UplinkState() string
 	SendingOrphans() []string
-	DeadLettered() (records int64)
+	Unreplicated() (letters, messages int64)
 }
 
 // Site is a gateway's view of its site.
@@ -85,6 +85,7 @@ type Membership interface {
 	PeersWithUplink(state string) int
 	IsAnyDiskLow() bool
 	CheckLarge(batchBytes int) error
+	SmallestStore() (bytes int64)
 
 	// Changes to the metadata.
 	CheckMajority() error
@@ -141,7 +142,7 @@ func (s *Site) Origin() string {
 	return diskID(s.store) + "/" + s.name
 }
 
-// PeersWithDeadLetters returns the names of the other gateways that have dead letters.
+// PeersWithDeadLetters returns the names of the other gateways that have dead letters to themselves.
 func (s *Site) PeersWithDeadLetters() []string {
 	site := api.Site{Members: s.Members()}
 	return site.OthersAlive(func(m *api.Member) bool { return m.HasDeadLetters })

@@ -108,6 +108,8 @@ func (standaloneSite) Client(name string) (*api.Client, error) {
 	return nil, fmt.Errorf("%q: %w", name, api.ErrNoSite)
 }
 
+func (s standaloneSite) SmallestStore() int64 { return s.storeBytes }
+
 func (s standaloneSite) CheckLarge(batchBytes int) error {
 	return checkSegment(s.name, s.config.Internal.SegmentBytes, batchBytes)
 }

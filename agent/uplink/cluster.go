@@ -51,8 +51,8 @@ func (u *Upstream) leftBehind() map[metadata.PartitionID]status.LeftBehind {
 	return all
 }
 
-// dismissLeftBehind settles all that leftBehind returns.
-func (u *Upstream) dismissLeftBehind() (err error) {
+// Dismiss dismisses the records that went to a previous cluster.
+func (u *Upstream) Dismiss() (err error) {
 	for p, b := range u.leftBehind() {
 		err = errors.Join(err, u.Drain.Settle(p, b.Cluster, 0))
 	}

@@ -201,8 +201,11 @@ func (u *Upstream) SkipDrain(ctx context.Context, req api.SkipRequest) (api.Skip
 	if req.To < api.SkipToEnd {
 		return api.SkipResponse{}, fault.Invalid.Errorf("no such offset: %d", req.To)
 	}
-	if req.Stream == metadata.DLQStream {
-		return u.skipDeadLettered(&req)
+	switch req.Stream {
+	case metadata.DLQStream:
+		return u.skipLetters(ctx, req)
+	case metadata.RejectedStream:
+		return u.cfg.Kept.Messages.Skip(ctx, req)
 	}
 	p := metadata.PartitionID{Stream: req.Stream, Partition: req.Partition}
 	if req.Partition < 0 {

@@ -2,264 +2,233 @@ package uplink
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/binary"
-	"errors"
-	"fmt"
 	"maps"
-	"math"
 	"slices"
-	"strconv"
+	"sync"
 	"time"
 
 	"cistern/agent/api"
+	"cistern/agent/kept"
 	"cistern/bridge/drain"
-	"cistern/gossip/base/chans"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/segstore"
 )
 
-// `cistern drain retry` orphans a partition's set of dead letters. The drain then sends it like any other
-// orphaned log, even after a restart. Records that are rejected again start the partition's next set.
-//
-//	orphaned ─▶ cursor saved ─▶ sent ─▶ cursor at the end ─▶ set deleted ─▶ cursor deleted
+// retries gives the drain the dead letters that an operator wants sent again; see agent/kept. It implements drain.State for
+// them, and passes the keys of all other logs on to Cursors.
+type retries struct {
+	u       *Upstream
+	letters *kept.Letters
+	running map[metadata.PartitionID]*kept.Retry // by their name in the drain; only run uses it
 
-// retryLog presents the records of a set that is being retried, under a name that includes their origin.
-type retryLog struct {
-	*segstore.Log
-	id metadata.PartitionID
+	// writing is held while a cursor is written, so that an older one never follows a newer one. A mutex would stall virtual time
+	// in tests.
+	writing chan struct{}
+	mu      sync.Mutex
+	unsaved map[string][]byte // cursors, by key
 }
 
-// Partition returns the log's partition in the drain.
-func (l retryLog) Partition() metadata.PartitionID { return l.id }
-
-// retryLog returns the log to give to the drain. Its name is never reused, so a cursor that a crash leaves
-// behind is harmless.
-func (dq *dlq) retryLog(s *rejectedSet) retryLog {
-	store := dq.store.ID()
-	name := metadata.RetryName(store[:], s.name, s.origin.Stream)
-	return retryLog{s.records, metadata.PartitionID{Stream: name, Partition: s.origin.Partition}}
+func newRetries(u *Upstream) *retries {
+	return &retries{u: u, letters: u.cfg.Kept.Letters, running: map[metadata.PartitionID]*kept.Retry{}, writing: make(chan struct{}, 1), unsaved: map[string][]byte{}}
 }
 
-// startRetry starts to resend a partition's dead letters, and returns their number. It changes nothing if a
-// retry of the partition is already in progress.
-func (dq *dlq) startRetry(p metadata.PartitionID) (records int64, err error) {
-	dq.mu.Lock()
-	defer dq.mu.Unlock()
-	for _, s := range dq.sets() {
-		if s.retrying && s.origin == p && s.count() > 0 {
-			return s.count(), nil
+const (
+	// retryInterval is how often the positions of retries are saved, and how soon they follow a pause or a new drainer.
+	retryInterval = time.Second
+	// idleRetryInterval is for a replica of the dead-letter queue that catches up after the request has arrived.
+	idleRetryInterval = 5 * time.Second
+)
+
+// run resends dead letters whenever an operator requests it, until ctx is canceled.
+func (r *retries) run(ctx context.Context) error {
+	for isDue := true; ctx.Err() == nil; {
+		interval := idleRetryInterval
+		if isBusy := r.advance(ctx, isDue); isBusy {
+			interval = retryInterval
 		}
-	}
-	s := findSet(dq.store, setName(p, false))
-	if s == nil || s.count() == 0 {
-		return 0, nil
-	}
-	records = s.count()
-	_, err = dq.store.OrphanStream(s.name)
-	return records, err
-}
-
-// wake makes retryDeadLettered call advanceRetries immediately.
-func (dq *dlq) wake() { chans.Wake(dq.wakeUp) }
-
-// retryInterval is how often retries are advanced without a wakeup, for example after their partition was
-// resumed.
-const retryInterval = 5 * time.Second
-
-// retryDeadLettered resends dead letters whenever an operator requests it, until ctx is canceled.
-func (u *Upstream) retryDeadLettered(ctx context.Context) error {
-	tick := time.NewTicker(retryInterval)
-	defer tick.Stop()
-	for {
-		u.advanceRetries()
 		select {
 		case <-ctx.Done():
-			return nil
-		case <-u.dlq.wakeUp:
-		case <-tick.C:
+		case <-r.letters.Changed: // each write of a cursor causes that
+			isDue = false
+		case <-time.After(retry.UntilNext(interval)):
+			isDue = true
 		}
 	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), flushTimeout)
+	defer cancel()
+	for id := range r.running {
+		r.halt(id)
+		_ = r.save(ctx, drain.StateKey(id), nil) // the next drainer looks the position up
+	}
+	return nil
 }
 
-// retryingSets returns the sets that are being retried.
-func (dq *dlq) retryingSets() []*rejectedSet {
-	return slices.DeleteFunc(dq.currentSets(), func(s *rejectedSet) bool { return !s.retrying })
-}
-
-// advanceRetries calls advanceRetry for each set that is being retried.
-func (u *Upstream) advanceRetries() {
-	u.dlq.retrySem <- struct{}{}
-	defer func() { <-u.dlq.retrySem }()
-	for _, s := range u.dlq.retryingSets() {
-		if err := u.advanceRetry(s); err != nil {
-			u.log.Warn("dead-lettered records can't be sent again now", "partition", s.origin, "error", err)
+// advance starts, stops and finishes retries, and reports whether the site has any. With savesPositions it also saves those.
+func (r *retries) advance(ctx context.Context, savesPositions bool) bool {
+	all := r.letters.Retries()
+	own := map[metadata.PartitionID]*kept.Retry{}
+	for _, one := range all {
+		if r.isDueHere(one.Origin) {
+			own[one.Partition()] = one
 		}
 	}
+	for id := range r.running {
+		if own[id] == nil {
+			r.halt(id)
+			if slices.ContainsFunc(all, func(one *kept.Retry) bool { return one.Partition() == id }) {
+				_ = r.save(ctx, drain.StateKey(id), nil) // whoever continues looks the position up
+			}
+			r.forget(drain.StateKey(id))
+		}
+	}
+	for _, id := range slices.SortedFunc(maps.Keys(own), metadata.PartitionID.Compare) {
+		err := r.advanceOne(ctx, own[id])
+		if err == nil && savesPositions {
+			err = r.save(ctx, drain.StateKey(id), nil)
+		}
+		if err != nil && ctx.Err() == nil {
+			r.u.log.Warn("dead-lettered records can't be sent again now", "partition", own[id].Origin, "error", err)
+		}
+	}
+	return len(all) > 0
 }
 
-// advanceRetry adds a set to the drain, or deletes it once all of its records have been sent. The set of a
-// paused partition waits.
-func (u *Upstream) advanceRetry(s *rejectedSet) error {
-	q := u.dlq
-	state := u.store.State()
-	log := q.retryLog(s)
-	key := drain.StateKey(log.id)
-	if drain.IsPaused(u.Cursors.Get(drain.StateKey(s.origin))) { // perhaps on another gateway
-		u.haltRetry(log)
-		return nil
+// isDueHere reports whether this gateway should now resend the dead letters of a partition. Its drainer does, since that has an
+// uplink.
+func (r *retries) isDueHere(p metadata.PartitionID) bool {
+	u := r.u
+	if hasDrainer := u.site.Image().Partition(p) != nil && u.stream(p.Stream).Drains(); !hasDrainer {
+		return u.cfg.Kept.Leads()
 	}
-	if state.Get(key) == nil {
-		if err := state.PutSync(key, u.retryCursor(s, log.id)); err != nil {
+	return u.drainsHere(p) && !drain.IsPaused(u.Cursors.Get(drain.StateKey(p)))
+}
+
+// advanceOne adds a retry to the drain, or finishes it once all of its records have been sent.
+func (r *retries) advanceOne(ctx context.Context, one *kept.Retry) error {
+	id := one.Partition()
+	if r.running[id] == nil {
+		if err := r.start(ctx, one); err != nil {
 			return err
 		}
 	}
-	if !u.drainsHere(log.id) {
-		if err := u.addDrain(log, drain.ProducerSession{Epoch: drain.EpochOrphaned}); err != nil {
-			return err
-		}
-	}
-	at, _ := u.Drain.Cursor(log.id)
-	log.SetCursor(at)
-	if max(at, log.StartOffset()) < log.EndOffset() {
+	if at, _ := r.u.Drain.Cursor(id); at < one.EndOffset() {
 		return nil
 	}
-	<-u.Drain.Remove(log.id)
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if err := q.remove(s); err != nil {
+	r.halt(id)
+	if err := one.Finish(ctx); err != nil {
 		return err
 	}
-	u.log.Info("dead-lettered records were sent again", "partition", s.origin, "records", log.EndOffset())
-	return u.dropRetryCursor(log)
+	r.forget(drain.StateKey(id))
+	r.u.log.Info("dead-lettered records were sent again", "partition", one.Origin, "records", one.EndOffset())
+	r.u.Drain.RetryNow() // partitions may be waiting for space in the queue
+	return nil
 }
 
-// haltRetry removes a set's log from the drain, until advanceRetry adds it again.
-func (u *Upstream) haltRetry(log retryLog) {
-	if u.Drain != nil {
-		<-u.Drain.Remove(log.id)
-	}
-	if at, err := drain.DrainedOffset(u.store.State().Get(drain.StateKey(log.id)), log); err == nil { // otherwise it has not started
-		log.SetCursor(at)
-	}
-}
-
-// dropRetryCursor deletes the cursor of a set that was deleted.
-func (u *Upstream) dropRetryCursor(log retryLog) error {
-	key := drain.StateKey(log.id)
-	_, err := u.store.State().Drop(key, func(other string) bool { return other == key })
-	return err
-}
-
-// retryCursor returns the initial cursor of a set, with the target of the partition's live flow. Copies of a
-// disk get the same producer ID only if they have the same records.
-func (u *Upstream) retryCursor(s *rejectedSet, id metadata.PartitionID) []byte {
-	c := drain.NewCursor(0)
-	c.LogEpoch = drain.EpochOrphaned
-	if _, n := s.lastNote(); n != nil {
-		sum := sha256.Sum256(fmt.Append(nil, id, n.Next, n.CRC, n.Last.UnixNano()))
-		c.Seed = 1<<52 | int64(binary.BigEndian.Uint64(sum[:])>>12) // in the range of the drain's producer ids
-		c.Producer = c.Seed
-	}
-	if live, err := drain.DecodeCursor(u.Cursors.Get(drain.StateKey(s.origin))); err == nil { // otherwise it was never drained
-		c.Target = live.Target
-	}
-	return drain.EncodeCursor(c)
-}
-
-// RetryDrain handles an api.RetryDrain request. In a site it also forwards the request to the other gateways
-// that have dead letters.
-func (u *Upstream) RetryDrain(ctx context.Context, req api.RetryRequest) (response api.RetryResponse, err error) {
-	var others []string
-	if !req.Local {
-		others = u.site.PeersWithDeadLetters()
-	}
-	if u.Drain == nil && len(others) == 0 {
-		return response, api.ErrNoUplink
-	}
-	if u.Drain != nil {
-		if response, err = u.retryLocal(req); err != nil {
-			return response, err
+func (r *retries) start(ctx context.Context, one *kept.Retry) error {
+	if key := drain.StateKey(one.Partition()); r.Get(key) == nil {
+		c := one.FirstCursor()
+		if live, err := drain.DecodeCursor(r.u.Cursors.Get(drain.StateKey(one.Origin))); err == nil { // otherwise it was never drained
+			c.Target = live.Target
+		}
+		if err := r.save(ctx, key, drain.EncodeCursor(c)); err != nil {
+			return err
 		}
 	}
-	req.Local = true
-	for _, r := range api.Ask(u.site, others, func(c *api.Client) (api.RetryResponse, error) { return api.RetryDrain.Send(ctx, c, req) }) {
-		response.Done = append(response.Done, r.Response.Done...)
-		if r.Err != nil {
-			response.Failed = append(response.Failed, fmt.Sprintf("%s (%v)", r.Gateway, r.Err))
-		}
+	if err := r.u.addDrain(one, drain.ProducerSession{Epoch: drain.EpochOrphaned}); err != nil {
+		return err
 	}
-	return response, nil
+	r.running[one.Partition()] = one
+	r.u.Drain.RetryNow()
+	return nil
 }
 
-// retryLocal resends the records in this gateway's dead-letter queue.
-func (u *Upstream) retryLocal(req api.RetryRequest) (response api.RetryResponse, err error) {
-	if req.Stream == metadata.DLQStream {
-		req.Stream = ""
-	}
-	if err := u.dlq.checkOpen(); err != nil {
-		return response, err
-	}
-	here := u.dlq.partitions()
-	for p := range here {
-		streamMatches := req.Stream == "" || req.Stream == p.Stream
-		partitionMatches := req.Partition == api.AllPartitions || req.Partition == p.Partition
-		if !streamMatches || !partitionMatches {
-			delete(here, p)
-		}
-	}
-	if len(here) == 0 {
-		_, err := u.selected(req.Stream, req.Partition)
-		return response, err
-	}
-	for _, p := range slices.SortedFunc(maps.Keys(here), metadata.PartitionID.Compare) {
-		records, failed := u.dlq.startRetry(p)
-		if failed != nil {
-			err = errors.Join(err, fmt.Errorf("%s: %w", p, failed))
-			continue
-		}
-		response.Done = append(response.Done, api.Retry{Partition: p.String(), Records: records})
-		u.log.Info("sending dead-lettered records again, at an operator's request", "partition", p, "records", records)
-	}
-	u.dlq.wake()
-	u.Drain.RetryNow()
-	return response, err
+// halt removes a retry from the drain.
+func (r *retries) halt(id metadata.PartitionID) {
+	<-r.u.Drain.Remove(id)
+	delete(r.running, id)
 }
 
-// skipDeadLettered implements SkipDrain for metadata.DLQStream. It deletes all records, so their count takes
-// the place of the offset. It also cancels retries, which might otherwise never finish if the disk has no
-// space for the records that are rejected again.
-func (u *Upstream) skipDeadLettered(req *api.SkipRequest) (api.SkipResponse, error) {
-	q := u.dlq
-	if err := q.checkOpen(); err != nil {
-		return api.SkipResponse{}, err
+func (r *retries) forget(key string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.unsaved, key)
+}
+
+// save writes a cursor to the site. If value is nil, it writes the last one from Put, if there is any.
+func (r *retries) save(ctx context.Context, key string, value []byte) error {
+	r.writing <- struct{}{}
+	defer func() { <-r.writing }()
+	r.mu.Lock()
+	superseded := r.unsaved[key]
+	r.mu.Unlock()
+	if value == nil {
+		value = superseded
 	}
-	if req.DryRun {
-		records, err := q.discard(0, true)
-		return api.SkipResponse{Next: records, Records: records}, err
+	if value == nil {
+		return nil
 	}
-	if req.To == api.SkipToEnd {
-		req.To = math.MaxInt64
+	if err := r.letters.PutCursor(ctx, key, value); err != nil {
+		return err
 	}
-	q.retrySem <- struct{}{}
-	defer func() { <-q.retrySem }()
-	sent := q.retryingSets()
-	for _, s := range sent {
-		u.haltRetry(q.retryLog(s))
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if slices.Equal(r.unsaved[key], superseded) {
+		delete(r.unsaved, key)
 	}
-	records, err := q.discard(req.To, false)
-	if records > 0 {
-		u.store.State().Put(deletedLettersKey, strconv.AppendInt(nil, u.deletedDeadLetters()+records, 10))
-		u.log.Error("dead-lettered records deleted manually: they are not drained", "records", records, "reason", req.Reason)
+	return nil
+}
+
+func isRetryKey(key string) bool {
+	p, _ := parseStateKey(key)
+	return metadata.IsRetry(p.Stream)
+}
+
+// Get implements drain.State.
+func (r *retries) Get(key string) []byte {
+	if !isRetryKey(key) {
+		return r.u.Cursors.Get(key)
 	}
-	if err != nil {
-		return api.SkipResponse{}, err
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if value := r.unsaved[key]; value != nil {
+		return value
 	}
-	for _, s := range sent {
-		_ = u.dropRetryCursor(q.retryLog(s)) // a leftover cursor is harmless
+	return r.letters.Cursor(key)
+}
+
+// Put implements drain.State.
+func (r *retries) Put(key string, value []byte) {
+	if !isRetryKey(key) {
+		r.u.Cursors.Put(key, value)
+		return
 	}
-	if u.Drain != nil {
-		u.Drain.RetryNow() // partitions may be waiting for space
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.unsaved[key] = value
+}
+
+// PutSync implements drain.State.
+func (r *retries) PutSync(key string, value []byte) error {
+	if !isRetryKey(key) {
+		return r.u.Cursors.PutSync(key, value)
 	}
-	return api.SkipResponse{Next: records, Records: records}, nil
+	return r.save(r.u.Cursors.waits, key, value)
+}
+
+// Add implements drain.DLQ.
+func (r *retries) Add(letter drain.DeadLetter) error { return r.letters.Add(r.u.Cursors.waits, letter) }
+
+// describeRetries adds the state of the retries that this gateway runs to q.
+func (u *Upstream) describeRetries(q *api.DLQ) {
+	if q == nil || len(q.Retries) == 0 || u.Drain == nil {
+		return
+	}
+	for _, p := range u.Drain.Status().Partitions {
+		origin := metadata.PartitionID{Stream: metadata.Origin(p.Partition.Stream), Partition: p.Partition.Partition}
+		i := slices.IndexFunc(q.Retries, func(r api.Retry) bool { return r.Partition == origin.String() })
+		if i >= 0 && metadata.IsRetry(p.Partition.Stream) {
+			q.Retries[i].State = p.State
+			q.Retries[i].Error = p.Reason
+		}
+	}
 }

@@ -1,7 +1,6 @@
 package uplink
 
 import (
-	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -16,22 +15,19 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Describe adds the uplink, the streams with their backlog, and the dead-letter queue to d.
+// Describe adds the uplink, the streams with their backlog, and the kept records to d.
 func (u *Upstream) Describe(d *api.Document) {
 	d.Uplink, d.Streams = u.uplinkStatus(time.Now())
-	d.Storage.AddLosses(u.dlq.losses())
 	d.PossibleDuplicates = drain.LoadPossibleDuplicates(notes{u.store})
 	d.Restamped = drain.LoadRestamped(notes{u.store})
-	u.describeDLQ(d)
+	u.cfg.Kept.Describe(d)
+	u.describeRetries(d.DLQ)
 	d.Delivery = u.delivery(d, time.Now())
 	d.Streams = slices.DeleteFunc(d.Streams, func(s api.Stream) bool {
 		needsAttention := s.InDLQ > 0 || s.NewlyDropped() > 0
 		return s.Undeclared && !needsAttention && u.Retirer.IsRetired(s.Name)
 	})
 }
-
-// Dismiss dismisses the losses of the dead-letter queue, and the records that went to a previous cluster.
-func (u *Upstream) Dismiss() error { return errors.Join(u.dlq.dismissLosses(), u.dismissLeftBehind()) }
 
 // UplinkState returns the uplink's state, as in status.Uplink.State.
 func (u *Upstream) UplinkState() string {
@@ -53,14 +49,6 @@ func (u *Upstream) SendingOrphans() []string {
 		return nil
 	}
 	return u.Drain.SendingOrphans()
-}
-
-// DeadLettered returns the number of records in this gateway's dead-letter queue.
-func (u *Upstream) DeadLettered() (records int64) {
-	for _, n := range u.dlq.partitions() {
-		records += n
-	}
-	return records
 }
 
 // DropsLargePackets reports whether large packets to the upstream get no response although small ones do.

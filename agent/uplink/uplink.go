@@ -10,6 +10,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/kept"
 	"cistern/agent/part"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/drain"
@@ -18,7 +19,7 @@ import (
 	"cistern/bridge/netutil/dialer"
 	"cistern/bridge/record"
 	"cistern/bridge/status"
-	"cistern/gossip/base/incident"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/replica"
@@ -32,7 +33,7 @@ type Config struct {
 	Logger      *slog.Logger
 
 	Store    *segstore.Store
-	Journal  segstore.Config // config of Store; the DLQ's is derived from it
+	Kept     *kept.Queues
 	Site     Site
 	Replicas *replica.Manager
 	Quorum   metadata.Quorum
@@ -93,21 +94,21 @@ type Upstream struct {
 	silence      silence
 	peersDown    int                       // see hasPeerFailed; used only by Poll
 	peerFailedAt atomic.Pointer[time.Time] // when it last returned true
-	dlq          *dlq
-	ages         timeCache     // of the first undrained records
-	lastDrained  timeCache     // of the last drained records
-	replaying    chan struct{} // holds a value while a replay runs here
+	retries      *retries                  // nil without an uplink
+	ages         timeCache                 // of the first undrained records
+	lastDrained  timeCache                 // of the last drained records
+	replaying    chan struct{}             // holds a value while a replay runs here
 }
 
-// Open opens the dead-letter queue, creates the drain if an uplink is configured, and releases the records
-// that were already drained. It does not connect yet. The caller must call Close, even after an error.
+// Open creates the drain if an uplink is configured, and releases the records that were already drained. It does not
+// connect yet.
 func Open(c Config) (*Upstream, error) {
 	o := newUpstream(c)
 	return o, o.open()
 }
 
 func newUpstream(c Config) *Upstream {
-	o := &Upstream{cfg: c, config: c.File, store: c.Store, site: c.Site, log: c.Logger, dlq: new(dlq), replaying: make(chan struct{}, 1)}
+	o := &Upstream{cfg: c, config: c.File, store: c.Store, site: c.Site, log: c.Logger, replaying: make(chan struct{}, 1)}
 	o.Cursors = newCursors(c)
 	o.Orphans = newOrphans(c, o.Cursors, o)
 	o.Retirer = newRetirer(c, o.Cursors, o.awaitsReplay)
@@ -115,9 +116,6 @@ func newUpstream(c Config) *Upstream {
 }
 
 func (u *Upstream) open() error {
-	journal := u.cfg.Journal
-	journal.SegmentBytes = segstore.DefaultSegmentBytes // fits any batch; three of the largest segments would use 192 MiB for one record
-	u.dlq = openDLQ(journal)
 	if err := u.startSessions(u.store.Logs()); err != nil {
 		return err
 	}
@@ -137,9 +135,9 @@ func (u *Upstream) openDrain() error {
 	if sink == nil {
 		return nil
 	}
+	u.retries = newRetries(u)
 	u.Drain = drain.New(u.drainConfig())
 	u.Cursors.drainer = logDrainer{u.Drain, u}    // a cycle: the drain keeps its state in the cursors, which give it its logs
-	u.advanceRetries()                            // before other logs can add to the DLQ; see removeUndrained
 	u.Cursors.update()                            // a standalone gateway has already assigned its partitions
 	return u.Orphans.Update(context.Background()) // before newer logs are drained
 }
@@ -151,7 +149,7 @@ func (u *Upstream) Start(start part.StartFunc) {
 		return
 	}
 	start(part.Drain, u.Drain.Run)
-	start(part.Retries, u.retryDeadLettered)
+	start(part.Retries, u.retries.run)
 	start(part.DrainAssignments, u.Cursors.Run)
 }
 
@@ -202,9 +200,6 @@ func (u *Upstream) Flush() {
 // SaveCounts saves the uplink's byte counts in the journal. Call it before the journal is closed.
 func (u *Upstream) SaveCounts() { u.limiter.Close() }
 
-// Close closes the dead-letter queue.
-func (u *Upstream) Close() error { return u.dlq.close() }
-
 // AddStream starts the producer sessions of a stream that was created after Open, unless there is a drain to
 // do that.
 func (u *Upstream) AddStream(name string) error {
@@ -220,11 +215,10 @@ func (u *Upstream) isForUpstream(log *segstore.Log) bool {
 	return c.Drains()
 }
 
-// addDrain adds a log to the drain, after removing any batches from the dead-letter queue that the drain will
-// send again.
+// addDrain adds a log to the drain, once it is known which of its records the previous drainer has dead-lettered.
 func (u *Upstream) addDrain(log drain.Log, session drain.ProducerSession) error {
-	if err := u.dlq.removeUndrained(log, u.Cursors); err != nil {
-		u.log.Warn("a dead-lettered record may be sent twice", incident.Duplicates.Attr(), "partition", log.Partition(), "error", err)
+	if !u.Cursors.isLocal(log.Partition()) || metadata.IsRetry(log.Partition().Stream) { // others may be added before the replicas run
+		u.cfg.Kept.Letters.AwaitCommitted(u.Cursors.waits)
 	}
 	return u.Drain.Add(log, session)
 }
@@ -296,7 +290,7 @@ func (u *Upstream) addRestamped(p metadata.PartitionID, records int64) {
 
 func (u *Upstream) drainConfig() drain.Config {
 	c := drain.Config{
-		Sink: u.sink, State: u.Cursors, DLQ: u.dlq, Limiter: u.limiter,
+		Sink: u.sink, State: u.retries, DLQ: u.retries, NextDeadLetter: u.cfg.Kept.Letters.Next, Limiter: u.limiter,
 		Shaper: rebatch.New(rebatch.Config{BootAt: u.cfg.Time.BootAt}), ExpectsTime: u.cfg.Time.ExpectsTime,
 		Linger: u.config.Uplink.Linger, Envelope: u.config.Uplink.Envelope, AddsIDs: u.config.MQTT.HasHeader(record.HeaderID), Logger: u.log,
 		CutOff: u.Cursors.IsCutOff, AwaitsOlder: u.Orphans.AwaitsOlder, IsStalled: u.Orphans.IsStalled, Repairer: u.cfg.Replicas.Repairer(),
@@ -308,7 +302,7 @@ func (u *Upstream) drainConfig() drain.Config {
 		OnPossibleDuplicates: u.addPossibleDuplicates,
 		OnCursor: func(p metadata.PartitionID, offset int64) {
 			if metadata.IsRetry(p.Stream) {
-				u.dlq.wake()
+				chans.Wake(u.cfg.Kept.Letters.Changed)
 				return
 			}
 			u.cfg.Replicas.SetCursor(u.store.Log(p), offset)

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/problem"
 	"cistern/gossip/metadata"
 	"cistern/segstore/ingest"
 )
@@ -117,8 +118,8 @@ func (c *conn) queueAcks() {
 	}
 }
 
-// acknowledge responds to one PUBLISH. MQTT 3.1.1 has no reason codes, so there a rejected message is
-// acknowledged like any other. mu must be held.
+// acknowledge responds to one PUBLISH. MQTT 3.1.1 has no reason codes, so there a rejected message that has
+// been kept is acknowledged like any other. mu must be held.
 func (c *conn) acknowledge(a Ack) {
 	if a.QoS == 2 {
 		c.incoming.acknowledge(a, c.version)
@@ -168,6 +169,13 @@ func (c *conn) deferAck(d *destination, seq uint64, err error) {
 // client that the site depends on therefore stays connected until there is space again. That is any client
 // that subscribes, has a will, or publishes at QoS 0 or to a local stream. shouldResend runs on a timer.
 func (c *conn) shouldResend(p metadata.PartitionID, cause error) bool {
+	if p == nowhere { // a resend would fail too, and the client may be stuck in silence
+		c.s.problems.prolong(problem.MessagesRejected, c.client, c.user, c.address())
+		return false
+	}
+	if _, ok := cause.(*noSpaceToKeep); ok { // staying connected, it can go on with its other topics
+		return c.hasOutdatedRejection() || c.canKeep()
+	}
 	if !c.usedLocally.Load() || !errors.Is(cause, ingest.ErrFull) {
 		return true
 	}

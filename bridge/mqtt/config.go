@@ -31,6 +31,15 @@ type Appender interface {
 	AppendFrom(ctx context.Context, from ingest.Sender, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error
 }
 
+// Keeper provides the space for rejected messages, which the Appender stores in [KeptPartition].
+type Keeper interface {
+	// Reserve charges a message to its client, and creates the partition if necessary. Its error wraps ingest.ErrFull if
+	// there is no more space for this client.
+	Reserve(from quota.Principal, client string, size int) error
+	// HasSpace reports whether Reserve would find space.
+	HasSpace(from quota.Principal, client string) bool
+}
+
 // Listener is the configuration of one listener. The struct tags of Listener, Route and Limits are the option
 // names in the config file. The values are validated by package agent/config.
 type Listener struct {
@@ -117,6 +126,8 @@ type Bridges interface {
 	// SysStates maps topics under ConnectionPrefix to functions that return the state of a bridge, or "" if it is
 	// unknown. The functions must not block.
 	SysStates() map[string]func() string
+	// LocalTopic returns the topic under which a bridge would now store a rejected message, or an error if it would not.
+	LocalTopic(bridge string, rejected *batch.Record) (string, error)
 }
 
 // Config is the configuration of a Server. Only Routes and Appender are required.
@@ -137,10 +148,8 @@ type Config struct {
 	Routes   Routes
 	Appender Appender
 	// Hurry ends the wait of the Appender's records for others to share their commit. It must not block.
-	Hurry func()
-	// Rejected stores messages that cannot be stored in their own stream. They go to partition 0 of
-	// metadata.RejectedStream. If Rejected is nil, they are only counted.
-	Rejected  Appender
+	Hurry     func()
+	Keeper    Keeper // nil if the Appender takes any amount of rejected messages
 	Disks     Disks
 	DiskQuota *quota.Disk // divides the backlog's disk space among clients; nil if any client may fill it
 	// Origin recognizes the site's own records when a client loops them back. They are acknowledged but not

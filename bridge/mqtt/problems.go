@@ -157,6 +157,15 @@ func (p *Problems) Recovered(client, user, address string) {
 	})
 }
 
+// prolong keeps a client's problem of the given kind from expiring, without counting another occurrence.
+func (p *Problems) prolong(kind, client, user, address string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if e := p.all[problemKey{kind: kind, client: displayName(client), user: displayName(user), address: address}]; e != nil {
+		e.Last = time.Now()
+	}
+}
+
 // remove removes the problems of the given kind for a client ID.
 func (p *Problems) remove(kind, client string) {
 	client = displayName(client)

@@ -58,18 +58,23 @@ import (
 //
 //	cause                                   QoS 0                        QoS 1 and 2
 //	invalid or (MQTT 5) oversized packet    connection closed            connection closed
-//	the same, repeated or with DUP          rejected                     rejected
-//	other size limits, no route, denied     rejected                     rejected
-//	drained by this site and brought back   ignored                      acknowledged and ignored
+//	the same, repeated or with DUP          dropped                      rejected
+//	oversized packet (MQTT 3.1.1)           dropped                      rejected
+//	reserved topic                          dropped                      rejected
+//	other size limits, no route, denied     kept if there is space       rejected
+//	drained by this site and brought back   ignored                      acknowledged: it is already upstream
 //	disk full, or quota used up             dropped, but goes unstored   deferred; QoS 1 also goes unstored
 //	no buffer space in the Appender         dropped; a large one waits   the connection waits
 //	other errors, such as too few replicas  dropped                      deferred
 //
 // A message that has waited through a failure may be withdrawn; see review.go.
 //
-// A message that can never be stored is rejected (rejectMessage). It goes to the stream for rejected messages instead
-// of its own, up to a rate limit. At QoS 1 and 2 it is then acknowledged, in MQTT 5 with an error code, because the
-// client would otherwise resend it forever. If that stream can't take it right now, it is deferred.
+// A rejected message (rejectMessage) gets a positive ack only if it is as safe as any other:
+//
+//	MQTT 5                                  an ack with an error code
+//	MQTT 3.1.1                              kept whole for an operator, and acknowledged after that commit
+//	the same, without space for its client  no ack; the connection is closed when there is space, or the ACL changes
+//	the same, too large to be kept          no ack; the connection stays open for the client's other messages
 //
 // A message that may be stored later is deferred (deferAck), and not acknowledged. Clients resend only when they
 // reconnect, so the connection is closed after Limits.ResendDelay. Until then, the client's later QoS 1 and 2 messages
@@ -144,10 +149,9 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 
 	switch maxPayload := c.s.limits.PayloadBytes; {
 	case decodeErr != nil:
-		unread := h.Length - len(body) // only the start of an oversized packet is kept
-		c.rejectMessage(p, decodeErr, len(p.Payload)+unread, seq)
+		c.rejectMessage(p, decodeErr, seq)
 	case maxPayload > 0 && len(p.Payload) > maxPayload:
-		c.rejectMessage(p, errPayloadTooLarge, len(p.Payload), seq)
+		c.rejectMessage(p, errPayloadTooLarge, seq)
 	case c.s.config.Origin.IsOwn(p):
 		// This site drained the message, and a client has brought it back. Stored again, it would circle forever.
 		c.s.count.loopedBack.Inc()
@@ -165,7 +169,7 @@ func (c *conn) decode(p *packet.Publish, h packet.Header, body []byte) error {
 	err := p.Decode(c.version, h.Flags, body)
 	switch {
 	case h.Truncated: // comes first, because the missing end may be the cause of err
-		return c.tooLarge(h)
+		return truncatedError{c.tooLarge(h)}
 	case err != nil:
 		return err
 	case p.Properties.Has(packet.SubscriptionIdentifier):
@@ -189,19 +193,23 @@ var noWait = func() context.Context {
 // dropped.
 const qos0WaitBytes = 256 << 10
 
+// contextForQoS0 returns the context for storing a QoS 0 message. Waiting for buffer space would also hold up the client's
+// next messages, and their early delivery.
+func contextForQoS0(ctx context.Context, p *packet.Publish) context.Context {
+	if len(p.Payload) >= qos0WaitBytes {
+		return ctx
+	}
+	return noWait
+}
+
 // publishQoS0 submits a QoS 0 message. Its publisher never resends it, so if it cannot be stored right now, it is
 // dropped and counted.
 func (c *conn) publishQoS0(p *packet.Publish) {
 	d := c.routeCache.find(p.Topic, c.router, c.client)
-	// Waiting for buffer space would also hold up the client's next messages, and their early delivery.
-	ctx := noWait
-	if len(p.Payload) >= qos0WaitBytes {
-		ctx = c.ctx
-	}
-	switch err := c.submit(ctx, d, p, (*qos0Completion)(c.s), 0); {
+	switch err := c.submit(contextForQoS0(c.ctx, p), d, p, (*qos0Completion)(c.s), 0); {
 	case err == nil:
 	case isPermanent(err):
-		c.rejectMessage(p, err, len(p.Payload), 0)
+		c.rejectMessage(p, err, 0)
 	default:
 		c.s.count.dropped.Inc()
 		c.logUnstored(d.topic, err)
@@ -212,6 +220,10 @@ func (c *conn) publishQoS0(p *packet.Publish) {
 // here or by a Completion.
 func (c *conn) publishReliable(p *packet.Publish, seq uint64) {
 	d := c.routeCache.find(p.Topic, c.router, c.client)
+	if c.hasOutdatedRejection() { // this one may be on the same topic
+		c.deferAck(d, seq, errAwaitsResend)
+		return
+	}
 	// Once a message is deferred, storing a later one in its partition would put that ahead of the resend. But a
 	// message that subscribers can get unstored must go on to submit, where store fails with the same cause.
 	if cause := c.deferred.cause(d.partition); cause != nil {
@@ -235,7 +247,7 @@ func (c *conn) publishReliable(p *packet.Publish, seq uint64) {
 		c.settle(p, seq, packet.Success)
 	case err == nil: // Complete settles it
 	case isPermanent(err):
-		c.rejectMessage(p, err, len(p.Payload), seq)
+		c.rejectMessage(p, err, seq)
 	default:
 		c.deferAck(d, seq, err)
 	}

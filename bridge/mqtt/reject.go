@@ -1,36 +1,32 @@
 package mqtt
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/problem"
 	"cistern/bridge/record"
-	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
-	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 )
 
-// Some messages can never be stored in their stream: they are too large, their topic is invalid or has no
-// route, or the client lacks permission for it. MQTT 3.1.1 gives the server no way to reject a message, and
-// without an ack the client would resend it forever, ahead of all its other messages. Rejected messages are
-// therefore stored in metadata.RejectedStream along with the reason, and then acknowledged. MQTT 5 clients
-// receive a reason code and do not resend the message.
+// Some messages can't be stored in their stream, however often they are resent: they are too large, their topic is invalid
+// or has no route, or the client lacks permission for it. This file decides what their client is told.
+//
+// An MQTT 5 client gets a reason code. MQTT 3.1.1 has none, and a client without an ack would resend the message ahead of
+// all its others, or stop sending. Its message is therefore kept for an operator (keep.go), and then acknowledged.
 
 var (
 	errUnrouted = errors.New("no route for this topic")
 	errReserved = errors.New("topics that start with $ or " + metadata.AuditStream + "/ are reserved for the broker")
-	// errBridgeNotification marks a Mosquitto bridge's notifications about its own state. They are acknowledged but not
-	// stored.
+	// errBridgeNotification marks a Mosquitto bridge's notifications about its own state. They are part of its protocol
+	// and hold no data, so they are acknowledged but not stored.
 	errBridgeNotification = errors.New("a bridge notification")
 	errDiskQuota          = fmt.Errorf("%w for this client: it has used more than is left for all others", ingest.ErrFull)
 	// errPayloadTooLarge is for a payload above Limits.PayloadBytes.
@@ -110,108 +106,35 @@ func deferReason(err error) packet.Reason {
 	return packet.ServerBusy
 }
 
-// rejectMessage stores a rejected message in metadata.RejectedStream and acknowledges it. size is the size of
-// the full payload. seq is the message's entry in the ack queue; QoS 0 messages have none.
-func (c *conn) rejectMessage(p *packet.Publish, rejectErr error, size int, seq uint64) {
+// rejectMessage handles a message that can't be stored in its stream. seq is its entry in the ack queue; QoS 0 messages have
+// none.
+func (c *conn) rejectMessage(p *packet.Publish, rejectErr error, seq uint64) {
 	reason := rejectionReason(rejectErr)
 	if errors.Is(rejectErr, errBridgeNotification) {
 		c.settle(p, seq, reason)
 		return
 	}
 	c.s.count.rejected.Inc()
-	c.reportRejectedMessage(p.Topic, rejectErr)
-	from := record.Rejection{Reason: reasonText(rejectErr), Client: c.client, User: c.owner().ProvenUser(), Address: c.address(), Size: size}
-	if len(p.Payload) > metadata.MaxBatchBytes { // only the stored part is charged to the principal
-		p.Payload = p.Payload[:packet.TruncatedSize]
-	}
-	if !c.s.mayStoreRejected(c.principal, p) {
-		c.settle(p, seq, reason)
-		return
-	}
-	if p.QoS == 0 {
-		_ = c.s.storeRejected(noWait, c.router, p, &from, nil, 0) // it logs its error
-		return
-	}
-	err := c.s.storeRejected(c.ctx, c.router, p, &from, &rejectedCompletion{c, reason}, seq)
 	switch {
-	case err == nil: // the Completion acknowledges it
-	case errors.Is(err, ingest.ErrUnknownPartition): // there is no stream for rejected messages
+	case p.QoS == 0:
+		if mayBeAdmitted(p, rejectErr) {
+			_ = c.keep(contextForQoS0(c.ctx, p), p, rejectErr, nil, 0) // nothing was promised
+		}
+	case c.version == packet.V5: // it may publish the message again, so a retry must not
 		c.settle(p, seq, reason)
 	default:
-		c.deferAck(&destination{topic: string(p.Topic), partition: rejectedPartition}, seq, err)
+		rejectErr = c.keepOrWithhold(p, rejectErr, seq)
 	}
+	c.reportRejectedMessage(p.Topic, rejectErr)
 }
 
-// rejectedCompletion is the Completion for a rejected message. It acknowledges the message once it is stored.
-type rejectedCompletion struct {
-	*conn
-	reason packet.Reason
+// mayBeAdmitted reports whether a change of the config could admit a rejected message. Other messages are kept only
+// if they have to be acknowledged.
+func mayBeAdmitted(p *packet.Publish, rejectErr error) bool {
+	return !errors.Is(rejectErr, errReserved) && record.IsTopic(record.UnsafeString(p.Topic))
 }
 
-// Complete implements ingest.Completion.
-func (r *rejectedCompletion) Complete(seq uint64, offset int64, err error) (flush bool) {
-	if err != nil {
-		return r.conn.Complete(seq, offset, err)
-	}
-	return r.complete(seq, r.reason)
-}
-
-var rejectedPartition = metadata.PartitionID{Stream: metadata.RejectedStream}
-
-// Up to maxRejectedBytes of a principal's rejected messages are stored per rejectedInterval, and the rest are
-// only counted. The stream retains about that much, so storing more would only push out other principals'
-// messages and wear out the flash.
-const (
-	maxRejectedBytes = 4 << 20
-	rejectedInterval = time.Minute
-)
-
-// rejectedBytes tracks the size of the rejected messages in the current rejectedInterval.
-type rejectedBytes struct {
-	mu          sync.Mutex
-	since       time.Time
-	byPrincipal map[quota.Principal]int
-}
-
-// mayStoreRejected charges a rejected message to its principal, and reports whether it should be stored.
-func (s *Server) mayStoreRejected(principal quota.Principal, p *packet.Publish) bool {
-	r := &s.rejectedBytes
-	size := p.Size(packet.V5) + record.Overhead
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if time.Since(r.since) >= rejectedInterval {
-		r.since = time.Now()
-		r.byPrincipal = map[quota.Principal]int{}
-	}
-	if r.byPrincipal[principal] >= maxRejectedBytes {
-		return false
-	}
-	r.byPrincipal[principal] += size
-	return true
-}
-
-// storeRejected stores a rejected message along with the reason. A message that is too large is truncated.
-func (s *Server) storeRejected(ctx context.Context, router *Router, p *packet.Publish, reason *record.Rejection, done ingest.Completion, seq uint64) error {
-	if s.config.Rejected == nil {
-		return ingest.ErrUnknownPartition
-	}
-	var m record.Mapper
-	opts := record.Options{Key: p.Topic, Rejection: reason, Site: router.site, ClockMark: router.clockMark}
-	appendRecord := func(r *batch.Record) error {
-		return s.config.Rejected.AppendFrom(ctx, ingest.Sender{}, rejectedPartition, r, done, seq)
-	}
-	err := appendRecord(m.ToRecord(p, &opts, time.Now()))
-	if errors.Is(err, ingest.ErrTooLarge) {
-		firstPart := packet.Publish{QoS: p.QoS, Retain: p.Retain, Payload: p.Payload[:min(len(p.Payload), packet.TruncatedSize)]}
-		err = appendRecord(m.ToRecord(&firstPart, &opts, time.Now()))
-	}
-	if err != nil {
-		s.limiter.Warn("mqtt: failed to store a rejected message", "client", reason.Client, "topic", displayName(p.Topic), "reason", reason.Reason, "error", err)
-	}
-	return err
-}
-
-// rejectWill handles a will that can never be stored in its own stream, by storing it as a rejected message.
+// rejectWill handles a will that can't be stored in its stream. Like a QoS 0 message, it is kept if that is possible now.
 func (s *Server) rejectWill(client string, o session.Owner, w *session.Will, rejectErr error) {
 	if errors.Is(rejectErr, errBridgeNotification) {
 		return
@@ -219,10 +142,16 @@ func (s *Server) rejectWill(client string, o session.Owner, w *session.Will, rej
 	s.count.rejected.Inc()
 	reason := "its will: " + reasonText(rejectErr)
 	s.problems.add(problem.Problem{Kind: problem.MessagesRejected, Client: client, User: o.User, Topic: displayName(w.Message.Topic), Reason: reason, Denied: errors.Is(rejectErr, errDenied)})
-	if s.mayStoreRejected(o.Principal(), &w.Message) {
-		_ = s.storeRejected(noWait, s.config.Routes.Router(), &w.Message, &record.Rejection{Reason: reason, Client: client, User: o.ProvenUser(), Size: len(w.Message.Payload)}, nil, 0)
+	if mayBeAdmitted(&w.Message, rejectErr) && s.reserveKept(o.Principal(), client, &w.Message) == nil {
+		opts := s.config.Routes.Router().keptOptions(&w.Message, client, o, reason)
+		_ = s.config.Appender.AppendFrom(noWait, ingest.Sender{}, KeptPartition, new(record.Mapper).ToRecord(&w.Message, &opts, time.Now()), nil, 0)
 	}
 }
+
+// truncatedError is the error for an oversized packet, of which only the start has been kept in memory.
+type truncatedError struct{ error }
+
+func (e truncatedError) Unwrap() error { return e.error }
 
 // tooLarge returns the error for an oversized packet.
 func (c *conn) tooLarge(h packet.Header) error {
@@ -236,7 +165,7 @@ func reasonText(err error) string {
 	switch {
 	case !broken:
 		return err.Error()
-	case wrong.Reason == packet.PacketTooLarge:
+	case wrong.Reason == packet.PacketTooLarge && wrong != errPayloadTooLarge:
 		return wrong.Detail + " (max_packet_bytes in [mqtt])"
 	}
 	return wrong.Detail

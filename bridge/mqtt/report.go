@@ -93,6 +93,9 @@ func (c *conn) logUnstored(topic string, err error) {
 // reportRejectedMessage logs and reports a message that can never be stored.
 func (c *conn) reportRejectedMessage(topic []byte, err error) {
 	reason := reasonText(err)
+	if withheld, ok := errors.AsType[withheldError](err); ok {
+		reason += "; it gets no acknowledgment, because " + withheld.because
+	}
 	c.s.limiter.Warn("mqtt: message rejected", "client", c.client, "topic", displayName(topic), "reason", reason)
 	c.report(problem.Problem{Kind: problem.MessagesRejected, Topic: displayName(topic), Reason: reason, Denied: errors.Is(err, errDenied)})
 }

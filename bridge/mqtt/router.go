@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/session"
 	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -59,6 +60,14 @@ func (r *Router) Map(p *packet.Publish, rec *batch.Record) (metadata.PartitionID
 	opts.MayBeCopy = true // the caller must check that the broker may send copies
 	*rec = *m.ToRecord(p, &opts, time.Now())
 	return d.partition, nil
+}
+
+// MapRejected is like Map, for a message that is kept for an operator.
+func (r *Router) MapRejected(p *packet.Publish, reason string, rec *batch.Record) metadata.PartitionID {
+	opts := r.keptOptions(p, "", session.Owner{}, reason)
+	opts.MayBeCopy = true
+	*rec = *new(record.Mapper).ToRecord(p, &opts, time.Now())
+	return KeptPartition
 }
 
 // PartitionOf returns the partition for messages to topic from an unknown publisher, or the zero value if the

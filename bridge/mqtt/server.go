@@ -25,32 +25,31 @@ import (
 // Server is an MQTT server. [Server.Listen] opens its listeners, and [Server.Run] serves clients until its
 // context is canceled.
 type Server struct {
-	config        Config
-	limits        Limits
-	startTime     time.Time
-	count         *counters
-	log           *slog.Logger
-	limiter       *loglimit.Logger
-	problems      *Problems
-	roster        *roster.Roster
-	counting      chan struct{} // holds a value while a queue is being counted; see countQueue
-	failures      *admission.Failures
-	connections   *admission.Table
-	rejectedBytes rejectedBytes
-	unstored      unstored
-	recovery      *recovery
-	invalid       invalidPublishes
-	memory        *memory
-	large         largeCache
-	fanout        *fanout.Fanout
-	sysTopics     *sysTopics
-	sessions      session.Store
-	registry      session.Registry // same as sessions, or nil if they are kept only in memory
-	scratch       sync.Pool        // *scratch
-	idle          idle
-	writers       writers
-	workers       workers
-	subscribing   workers // see conn.queueSubscribe
+	config      Config
+	limits      Limits
+	startTime   time.Time
+	count       *counters
+	log         *slog.Logger
+	limiter     *loglimit.Logger
+	problems    *Problems
+	roster      *roster.Roster
+	counting    chan struct{} // holds a value while a queue is being counted; see countQueue
+	failures    *admission.Failures
+	connections *admission.Table
+	unstored    unstored
+	recovery    *recovery
+	invalid     invalidPublishes
+	memory      *memory
+	large       largeCache
+	fanout      *fanout.Fanout
+	sysTopics   *sysTopics
+	sessions    session.Store
+	registry    session.Registry // same as sessions, or nil if they are kept only in memory
+	scratch     sync.Pool        // *scratch
+	idle        idle
+	writers     writers
+	workers     workers
+	subscribing workers // see conn.queueSubscribe
 
 	connectTurns, shortTurns, bulkTurns *turnQueue // see conn.queueTurn
 	subscribeTurns, closeTurns          *turnQueue

@@ -27,12 +27,19 @@ const (
 	headerCorrelationData = "mqtt.correlation-data"
 	HeaderExpiry          = "mqtt.expiry" // seconds
 	headerContentType     = "content-type"
-	HeaderRejected        = "cistern.rejected" // why the message was rejected; only rejected messages have this and cistern.size
-	HeaderUser            = "cistern.user"     // the verified user of a rejected or retained message; see also Route.AddsUser
-	headerAddress         = "cistern.address"  // the sender of a rejected message, or the principal of a retained one
-	headerSize            = "cistern.size"     // size of the full payload, in bytes
+	HeaderUser            = "cistern.user"    // the verified user of a rejected or retained message; see also Route.AddsUser
+	headerAddress         = "cistern.address" // the sender of a rejected message, or the principal of a retained one
 	HeaderSite            = "cistern.site"
 	headerClock           = batch.HeaderClock // always the last header; see batch.Record.ClockMark
+)
+
+// Headers that a rejected message has only while it is kept; see [Rejection].
+const (
+	HeaderRejected = "cistern.rejected" // the reason
+	headerSize     = "cistern.size"     // size of the payload as it was published, in bytes
+	headerACL      = "cistern.acl"      // Rejection.ACL
+	headerACLUser  = "cistern.acl-user" // Rejection.ACLUser, unless cistern.user says the same
+	HeaderKeptID   = "cistern.kept"     // identifies a message that was copied from another log; see agent/kept
 )
 
 // Headers that other packages add.
@@ -40,7 +47,7 @@ const (
 	HeaderSource   = "cistern.source"   // URL of the upstream broker, if the record was read from it and must not be sent back
 	HeaderBridge   = "cistern.bridge"   // name of the bridge that brought the message in, and does not send it back
 	HeaderSnapshot = "cistern.snapshot" // "1" if an external broker retained the message before the gateway subscribed, so its age is unknown
-	HeaderReplayed = "cistern.replayed" // ID of the replay that resent the record upstream
+	HeaderReplayed = "cistern.replayed" // ID of the replay that resent the record upstream, or of the retry that admitted it late
 	HeaderID       = "cistern.id"       // log, branch and offset; see id.go
 	HeaderTime     = "cistern.time"     // when the record was stored, in Unix milliseconds
 
@@ -139,7 +146,7 @@ func IsReserved(name string) bool {
 // NamesDevice reports whether a header holds a client ID, a user name or a client's address.
 func NamesDevice(name string) bool {
 	switch name {
-	case HeaderClient, HeaderUser, headerAddress, HeaderDevice:
+	case HeaderClient, HeaderUser, headerAddress, headerACLUser, HeaderDevice:
 		return true
 	}
 	return false

@@ -55,13 +55,6 @@ type Options struct {
 	ClockMark func(dst []byte, now time.Time) []byte
 }
 
-// Rejection describes why a message was rejected and where it came from.
-type Rejection struct {
-	Reason, Client, User, Address string
-
-	Size int // size of the full payload
-}
-
 // ToRecord converts p to a record.
 func (m *Mapper) ToRecord(p *packet.Publish, f *Options, now time.Time) *batch.Record {
 	r := &m.record
@@ -85,7 +78,7 @@ func (m *Mapper) ToRecord(p *packet.Publish, f *Options, now time.Time) *batch.R
 		m.addProperties(&p.Properties, f.MayBeCopy)
 	}
 	if f.Rejection != nil {
-		m.addRejection(f.Rejection)
+		m.addRejection(f.Rejection, f.User, len(p.Payload))
 	}
 	if p.Retain {
 		m.addText(HeaderUser, cmp.Or(f.Principal.User, f.User))
@@ -120,14 +113,6 @@ func (m *Mapper) addFlags(p *packet.Publish) {
 	if p.Dup {
 		m.add(headerDup, valueOne)
 	}
-}
-
-func (m *Mapper) addRejection(r *Rejection) {
-	m.add(HeaderRejected, UnsafeBytes(r.Reason))
-	m.addText(HeaderClient, r.Client)
-	m.addText(HeaderUser, r.User)
-	m.addText(headerAddress, r.Address)
-	m.add(headerSize, strconv.AppendInt(nil, int64(r.Size), 10))
 }
 
 func (m *Mapper) add(name string, value []byte) {

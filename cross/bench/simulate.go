@@ -222,9 +222,9 @@ func openWritePath(ctx context.Context, s *simulation, fail context.CancelCauseF
 // noUplink implements site.Uplink.
 type noUplink struct{}
 
-func (noUplink) UplinkState() string      { return status.UplinkNone }
-func (noUplink) SendingOrphans() []string { return nil }
-func (noUplink) DeadLettered() int64      { return 0 }
+func (noUplink) UplinkState() string        { return status.UplinkNone }
+func (noUplink) SendingOrphans() []string   { return nil }
+func (noUplink) Unreplicated() (_, _ int64) { return 0, 0 }
 
 // noQuota implements site.DiskQuota. Only the store's own limit applies.
 type noQuota struct{}

@@ -47,7 +47,7 @@ type Member struct {
 	HasLost bool   `msgpack:"has_lost,omitempty"`
 	Orphans []Logs `msgpack:"orphans,omitempty"` // see Register
 	// Unreplicated is the number of undrained records on this gateway that belong to no partition of the
-	// site: those in its dead-letter queue and in orphaned logs that have not been adopted. They would be
+	// site: kept records that are not imported yet, and those in orphaned logs that have not been adopted. They would be
 	// lost with its disk. It may be an overestimate.
 	Unreplicated int64 `msgpack:"unreplicated,omitempty"`
 

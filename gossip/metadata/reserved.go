@@ -22,12 +22,17 @@ const (
 	// the site and never leaves the site.
 	TablePrefix = ReservedPrefix + "table."
 
-	// RejectedStream holds device messages that can never be stored anywhere else, along with the reasons.
-	// Each gateway has its own, which is small and never drained.
+	// KeptPrefix marks the streams of records that wait for an operator; see agent/kept. They are stored like tables,
+	// because 0.10.0 replicates those without draining or expiring them, and allows no other new internal stream.
+	KeptPrefix = TablePrefix + "kept."
+	// KeptMessagesStream holds the messages that the site has rejected. New ones go to partition 0.
+	KeptMessagesStream = KeptPrefix + "rejected"
+	// DeadLettersStream holds the records that the upstream has rejected.
+	DeadLettersStream = KeptPrefix + "dlq"
+
+	// RejectedStream is the name by which operators know KeptMessagesStream. In 0.10.0 each gateway had such a stream.
 	RejectedStream = ReservedPrefix + "rejected"
-	// DLQStream is the dead-letter queue. It holds the records that the upstream permanently rejects,
-	// along with the reasons. Each gateway has its own, next to its journal. It is drained only at an
-	// operator's request.
+	// DLQStream is the name by which operators know DeadLettersStream, the dead-letter queue.
 	DLQStream = ReservedPrefix + "dlq"
 	// StatusStream holds the last day of status reports from a site's gateways. Each gateway has its own,
 	// which is never drained. The upstream topic of the same name holds the latest report from each gateway;
@@ -105,15 +110,9 @@ func IsAdopted(name string) bool {
 	return isOrphan && strings.IndexAny(rest, "-.") == orphanDigits && rest[orphanDigits] == '-'
 }
 
-// RetryName returns the name under which the drain resends dead letters of the stream origin. orphan is the
-// orphaned stream that holds them in the dead-letter queue's store, and store is that store's ID. No store
-// contains a stream with this name, but a drain cursor is saved under it, so the result for given arguments
-// must never change.
-func RetryName(store []byte, orphan, origin string) string {
-	rest := strings.TrimPrefix(orphan, OrphanPrefix)
-	number, _, _ := strings.Cut(rest, ".")
-	return fmt.Sprintf("%s%s%x-%s.%s", OrphanPrefix, retryMark, store, number, origin)
-}
+// RetryName returns the name under which the drain resends dead letters of the stream origin. id identifies the retry,
+// and has no dot. No store contains a stream with this name, but a drain cursor is saved under it.
+func RetryName(id, origin string) string { return OrphanPrefix + retryMark + id + "." + origin }
 
 // IsRetry reports whether name refers to records that the upstream rejected and that are being resent.
 func IsRetry(name string) bool { return strings.HasPrefix(name, OrphanPrefix+retryMark) }
@@ -129,3 +128,6 @@ func Origin(name string) string {
 
 // IsTable reports whether a stream holds the records of a table, even if it is orphaned.
 func IsTable(name string) bool { return strings.HasPrefix(Origin(name), TablePrefix) }
+
+// IsKept reports whether a stream holds records that wait for an operator, even if it is orphaned.
+func IsKept(name string) bool { return strings.HasPrefix(Origin(name), KeptPrefix) }

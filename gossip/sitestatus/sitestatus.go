@@ -44,6 +44,7 @@ type Meta struct {
 	Uplink            string `msgpack:"u,omitempty" json:"uplink"`            // state of its connection to the upstream
 	DiskFree          int64  `msgpack:"ff,omitempty" json:"disk_free_bytes"`
 	SegmentBytes      int64  `msgpack:"sb,omitempty" json:"-"`                             // limits batches above metadata.MaxClientBatchBytes
+	StoreBytes        int64  `msgpack:"sz,omitempty" json:"-"`                             // the size that its store can reach
 	DiskFailed        bool   `msgpack:"fl,omitempty" json:"disk_failed"`                   // its disk has failed, so it acknowledges no records
 	FlushSeconds      int    `msgpack:"fs,omitempty" json:"flush_seconds"`                 // duration of a flush, rounded; 0 on a healthy disk
 	RaftFailing       bool   `msgpack:"rf,omitempty" json:"-"`                             // its writes of the site's metadata are failing or hanging
@@ -52,7 +53,7 @@ type Meta struct {
 	FullLanes         uint8  `msgpack:"fu,omitempty" json:"-"`                             // bit i is set if lane metadata.Lanes[i] has no space for more backlog
 	DrainStopped      bool   `msgpack:"ds,omitempty" json:"drain_stopped"`                 // the records that it drains are not reaching the upstream
 	SendingOrphans    uint64 `msgpack:"so,omitempty" json:"-"`                             // a bit, by hash, for each orphaned stream that waits only for its uplink
-	HasDeadLetters    bool   `msgpack:"sa,omitempty" json:"has_dead_letters"`              // its dead-letter queue holds records that the upstream rejected
+	HasDeadLetters    bool   `msgpack:"sa,omitempty" json:"has_dead_letters"`              // it has dead letters that the site has not replicated
 	Keys              string `msgpack:"k,omitempty" json:"keys"`                           // fingerprint prefixes of the site keys that it accepts
 	NoMajority        bool   `msgpack:"nm,omitempty" json:"-"`                             // it has no raft leader because too few voters are reachable
 	NeedsSiteConfig   bool   `msgpack:"sc,omitempty" json:"-"`                             // it has a site config, which may predate its site, or waits for one

@@ -3,8 +3,6 @@ package forward
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -201,14 +199,6 @@ func finish(b *ingest.Batch, offset int64, err error) {
 		b.Err = ingestError(err)
 	}
 	b.Done(b)
-}
-
-// newProducerID returns an ID with 62 random bits and bit 62 set. IDs assigned by the controller are never
-// that high.
-func newProducerID() int64 {
-	var b [8]byte
-	_, _ = rand.Read(b[:]) // never fails
-	return int64(binary.BigEndian.Uint64(b[:])>>2 | 1<<62)
 }
 
 // ingestError wraps an error from a leader or the store in the equivalent ingest error.

@@ -44,7 +44,7 @@ func (f *Forwarder) addRoute(id metadata.PartitionID) *route {
 		r.leaderEpoch = s.LeaderEpoch
 		r.partitionEpoch = s.PartitionEpoch
 	}
-	r.q = NewQueue(id, newProducerID)
+	r.q = NewQueue(id, replica.NewGatewayID)
 	r.timer = time.AfterFunc(time.Hour, r.wake)
 	r.timer.Stop()
 	f.routes[id] = r

@@ -143,10 +143,8 @@ func (a *Accumulator) AppendFrom(ctx context.Context, from Sender, id metadata.P
 	if err != nil {
 		return err
 	}
-	if size := batch.SingleRecordSize(r); size > metadata.MaxBatchBytes {
-		if err := a.checkLarge(id, size); err != nil {
-			return err
-		}
+	if err := a.CheckSize(id, r); err != nil {
+		return err
 	}
 	isSharing, err := p.collector.append(ctx, &from, p, r, c, seq)
 	if from.HasUnacked && !isSharing {
@@ -155,9 +153,13 @@ func (a *Accumulator) AppendFrom(ctx context.Context, from Sender, id metadata.P
 	return err
 }
 
-// checkLarge returns ErrTooLarge, with a hint, unless the partition accepts a record larger than
-// metadata.MaxBatchBytes.
-func (a *Accumulator) checkLarge(id metadata.PartitionID, size int) error {
+// CheckSize returns [ErrTooLarge], with a hint, if a record is too large for a partition. It may also return
+// [ErrUnknownPartition].
+func (a *Accumulator) CheckSize(id metadata.PartitionID, r *batch.Record) error {
+	size := batch.SingleRecordSize(r)
+	if size <= metadata.MaxBatchBytes {
+		return nil
+	}
 	c, err := a.streamConfig(id)
 	switch {
 	case err != nil:
@@ -165,7 +167,7 @@ func (a *Accumulator) checkLarge(id metadata.PartitionID, size int) error {
 	case c.Drains():
 		err = fmt.Errorf("stream %q is sent upstream and accepts at most %s: route the topic to a stream with drain = false",
 			id.Stream, human.Count(metadata.MaxBatchBytes))
-	case a.cfg.CheckLarge == nil || id.Stream == metadata.RejectedStream: // a large record would displace all other rejected messages
+	case a.cfg.CheckLarge == nil:
 		err = fmt.Errorf("stream %q accepts at most %s", id.Stream, human.Count(metadata.MaxBatchBytes))
 	default:
 		err = a.cfg.CheckLarge(size)

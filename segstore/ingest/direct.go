@@ -7,7 +7,7 @@ import (
 	"cistern/segstore"
 )
 
-// direct is the Journal for logs that do not belong to a site, such as the log of rejected messages. It
+// direct is the Journal for logs that do not belong to a site, such as the log of status reports. It
 // writes straight to the store.
 type direct struct{ *segstore.Store }
 

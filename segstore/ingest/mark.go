@@ -43,6 +43,9 @@ func (m clockMark) differs(n clockMark) bool {
 	return m.unset != n.unset || d > slack || d < -slack
 }
 
+// HaveSameClock reports whether two records may share a batch, as far as their timestamps are concerned.
+func HaveSameClock(a, b *batch.Record) bool { return !markOf(a).differs(markOf(b)) }
+
 // clocks assigns a number to each unset clock. A batch's header carries the number of its clock, which lets
 // the drain correct the timestamps without decompressing the batch; see batch.ClockID.
 type clocks struct {

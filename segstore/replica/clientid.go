@@ -1,6 +1,7 @@
 package replica
 
 import (
+	cryptorand "crypto/rand"
 	"crypto/sha256"
 	"encoding/binary"
 	"math/rand/v2"
@@ -33,6 +34,14 @@ const (
 	// clientIDShift is the bit position of the random number in the ID that is given to the client.
 	clientIDShift = 16
 )
+
+// NewGatewayID returns a random producer ID for a gateway's own batches. It has 62 random bits, and differs from
+// every client's.
+func NewGatewayID() int64 {
+	var b [8]byte
+	_, _ = cryptorand.Read(b[:]) // never fails
+	return int64(binary.BigEndian.Uint64(b[:])>>2 | gatewayIDBit)
+}
 
 // NewClientID returns a random producer ID for a Kafka client.
 func NewClientID() int64 { return (1 + rand.Int64N(clientNumberMask)) << clientIDShift }

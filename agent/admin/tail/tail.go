@@ -39,6 +39,7 @@ type Source struct {
 	Image    func() *metadata.Image
 	Log      func(metadata.PartitionID) (fanout.Log, error)
 	DLQ      func(context.Context, api.TailQuery, Emit) error // the tail of metadata.DLQStream
+	KeptFrom func(metadata.PartitionID) int64                 // the offset of the first message that still waits, in a log of rejected ones
 	Interest *interest.Registry                               // may be nil
 	Throttle *Throttle                                        // for queries with a Viewer
 }
@@ -358,6 +359,9 @@ func (s *Source) Stored(ctx context.Context, stream string) (all []*Range, err e
 		if own, ok := log.(*segstore.Log); ok && drainedOrphan { // earlier records are upstream, and may also be in the site's log
 			l.Next = own.Released()
 		}
+		if holdsRejected(id.Stream) {
+			l.Next = max(l.Next, s.KeptFrom(id))
+		}
 		all = append(all, l)
 	}
 	slices.SortFunc(all, func(a, b *Range) int { return a.Partition.Compare(b.Partition) })
@@ -420,14 +424,19 @@ func (s *Source) tailedLogs(stream string) (map[metadata.PartitionID]fanout.Log,
 // their original names.
 func isTailed(name, wanted string) bool {
 	switch {
+	case wanted == metadata.RejectedStream:
+		return holdsRejected(name)
 	case metadata.IsTable(name):
 		return false
-	case wanted == metadata.RejectedStream:
-		return name == metadata.RejectedStream
 	case wanted != "":
 		return name == wanted || (metadata.IsOrphan(name) && metadata.Origin(name) == wanted)
 	}
 	return !metadata.IsReserved(name) || (metadata.IsOrphan(name) && metadata.Origin(name) != metadata.AuditStream)
+}
+
+// holdsRejected reports whether a stream holds rejected messages: the site's, or those that only this gateway has so far.
+func holdsRejected(name string) bool {
+	return metadata.Origin(name) == metadata.KeptMessagesStream || name == metadata.RejectedStream
 }
 
 // pass emits the batches that the partitions hold now, oldest first. Records that arrive meanwhile wait for the
@@ -550,7 +559,9 @@ func (t *tail) emitBatch(l *Range, h *batch.Header, b []byte) error {
 			continue
 		}
 		rec := Record(l.Partition, &r)
-		rec.Stream = metadata.Origin(rec.Stream)
+		if rec.Stream = metadata.Origin(rec.Stream); holdsRejected(rec.Stream) {
+			rec.Stream = metadata.RejectedStream
+		}
 		if err := t.emit(rec); err != nil {
 			return err
 		}

@@ -26,13 +26,28 @@ func Durability(d *api.Document) api.Durability {
 			addBound(&x.Unavailable, m.Unreplicated)
 		}
 	}
-	if q := d.DLQ; q != nil && len(d.Site.Members) > 1 {
-		x.FewCopies = q.Records
-		x.OneCopy = q.Records
+	waiting := map[string]int64{} // the kept records, by their stream
+	var unreplicated int64
+	if q := d.DLQ; q != nil {
+		waiting[metadata.DeadLettersStream] = q.Records - q.Unreplicated
+		unreplicated += q.Unreplicated
+	}
+	if q := d.Rejected; q != nil {
+		waiting[metadata.KeptMessagesStream] = q.Messages - q.Unreplicated
+		unreplicated += q.Unreplicated
+	}
+	if len(d.Site.Members) > 1 {
+		x.FewCopies = unreplicated
+		x.OneCopy = unreplicated
 	}
 	for s, p := range d.Partitions() {
-		if !s.SiteOnly {
+		switch {
+		case !s.SiteOnly:
 			countCopies(d, &x, s, p)
+		case waiting[s.Name] > 0 && p.Partition == 0: // its partitions have the same replicas
+			asBacklog := *p
+			asBacklog.Backlog.Records = waiting[s.Name]
+			countCopies(d, &x, s, &asBacklog)
 		}
 	}
 	return x

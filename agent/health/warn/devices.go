@@ -16,6 +16,8 @@ func (c *check) checkDevices() {
 	c.when(c.SessionError != "", api.TaskFailed, "Devices may miss messages while offline, because their sessions are not stored: %s.", c.SessionError)
 	c.when(c.RetainedError != "", api.QuotaExceeded, "In the last day, %s. Delete retained messages with `mosquitto_pub -h GATEWAY -r -n -t TOPIC`.", c.RetainedError)
 	c.when(c.RetainedInMemory, api.TaskFailed, "Some retained messages are only in memory, because no copy can be written. Free up space before you stop the gateway.")
+	c.when(c.Rejected != nil, api.RequestsRejected, "The site keeps %s. `cistern tail --stream cistern.rejected --from beginning` shows them, "+
+		"`cistern drain retry` sends those that are allowed by then, and `cistern drain skip cistern.rejected --to end` deletes them.", c.Rejected)
 	for i := range c.MQTT.Problems {
 		p := &c.MQTT.Problems[i]
 		f := c.checkProblem(p)

@@ -63,7 +63,7 @@ func (c *check) checkUplink() {
 	c.when(c.SmallPackets, api.UpstreamAdvice, "The uplink drops large packets, so the gateway sends small ones. Lower the MTU of the modem's interface.")
 	if q := c.DLQ; q != nil {
 		c.when(q.Records > 0, api.DeadLettersQueued, "The dead-letter queue holds %s.", q)
-		c.when(q.Problem != "", api.DeadLettersQueued, "The dead-letter queue can't be opened: %s.", q.Problem)
+		c.when(q.Problem != "", api.DeadLettersQueued, "The dead letters of an earlier version can't be read: %s.", q.Problem)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/topicmap"
+	"cistern/bridge/problem"
 	"cistern/bridge/record"
 )
 
@@ -39,6 +40,8 @@ type Config struct {
 	Origin record.Origin // recognizes the site's own messages
 	// Permissions decides only whether the broker may send replayed records; see [auth.MirrorTopic]. If nil, it may not.
 	Permissions auth.Permissions
+	Keeper      Keeper                // nil if the Appender takes any amount of rejected messages
+	Report      func(problem.Problem) // is told of rejected messages; may be nil
 }
 
 // clientConfig returns the configuration for a new connection, with the current password and certificates.

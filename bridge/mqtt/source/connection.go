@@ -36,6 +36,9 @@ type inbound struct {
 	// mayBeSnapshot means that the broker may have sent the message only in response to a SUBSCRIBE; see
 	// snapshots.
 	mayBeSnapshot bool
+
+	reason     packet.Reason // for its acknowledgment
+	isWithheld bool          // it gets none
 }
 
 // connection is the source's state for one connection to the broker. The next connection may reuse the packet

@@ -34,11 +34,12 @@
 //
 //   - QoS 0 messages that the gateway rejects. The broker does not redeliver them. If the disk is full, local
 //     subscribers still receive them; see [Source.SetUnstored].
-//   - Messages that cannot become a record, because the topic starts with $ or the message is larger than a
-//     batch. They are acknowledged so that they do not block later messages.
+//   - Messages that cannot become a record, because the topic has no route or the message is too large. At QoS 1
+//     and 2 they are kept for an operator, or else not acknowledged; see reject.go.
 //   - Retained messages that the broker sends after SUBSCRIBE, if the site already has their value; see
 //     [snapshots]. A live message with the retain flag is always stored.
-//   - Messages that match no rule, such as those for a subscription from an earlier config.
+//   - Messages that match no rule, such as those for a subscription from an earlier config. MQTT 5 refuses
+//     them with an error code. With MQTT 3.1.1 they are kept.
 //   - The site's own records, which it drained to this broker or to one that forwards them.
 //
 // [Status] counts all five kinds. Duplicate copies of a message caused by overlapping subscriptions are not

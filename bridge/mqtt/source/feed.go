@@ -8,12 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/pahoconn"
 	"cistern/bridge/record"
-	"cistern/bridge/status"
-	"cistern/gossip/base/incident"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -30,9 +27,6 @@ const (
 
 var errTooLarge = fmt.Errorf("larger than %d bytes", maxMessageBytes)
 
-var errReplayed = errors.New("it is marked as replayed, which would hide it from the site; to accept replays, grant `topic write " +
-	auth.MirrorTopic + "` in acl_file to a user with the bridge's name")
-
 // errSkipped is returned for a message that is not stored and has already been counted.
 var errSkipped = errors.New("skipped")
 
@@ -46,13 +40,14 @@ func (c *connection) handle(m *inbound, invalid error) {
 		return // likewise
 	}
 	c.state.received.Add(1)
-	canAck := true // it can be acknowledged without being stored
+	canAck := true // there is nothing to store
 	switch _, rule := c.toLocal.Map(record.UnsafeString(m.Topic)); {
 	case rule == nil: // a broker can send any topic, whatever the subscriptions
 		c.state.unmatched.Add(1)
 		c.rejected.Warn("the broker has sent a message that no rule lets in", "topic", fmt.Sprintf("%.100s", m.Topic))
+		canAck = c.refuseUnmatched(m, invalid)
 	case invalid != nil:
-		c.reject(m, invalid)
+		c.withhold(m, invalid)
 	case c.isOwn(m):
 		c.state.returned.Add(1)
 	case c.isExtraCopy(&m.Publish):
@@ -102,13 +97,15 @@ func (c *connection) feed() {
 			return
 		}
 		rec = batch.Record{Headers: rec.Headers[:0]}
-		switch err := c.store(m, &rec, seq); {
+		err = c.store(m, &rec, seq)
+		if isRejected := err != nil && err != errSkipped && c.ctx.Err() == nil; isRejected {
+			err = c.keep(m, err, seq)
+		}
+		switch {
 		case err == nil:
 			continue // Complete will allow the acknowledgment
 		case c.ctx.Err() != nil:
 			return
-		case err != errSkipped:
-			c.reject(m, err)
 		}
 		c.window.allowAck(seq)
 		c.window.Flush()
@@ -118,16 +115,18 @@ func (c *connection) feed() {
 // store maps a message to its local topic and appends it.
 func (c *connection) store(m *inbound, rec *batch.Record, seq uint64) error {
 	remote := m.Topic
-	local, _ := c.toLocal.Map(record.UnsafeString(remote))
+	local, rule := c.toLocal.Map(record.UnsafeString(remote))
+	if rule == nil {
+		return errUnmatched
+	}
 	m.Topic = record.UnsafeBytes(local)
+	defer func() { m.Topic = remote }() // keep needs it
 	partition, err := c.router.Map(&m.Publish, rec)
 	if err != nil {
 		return err
 	}
-	// The mark hides a record from the site, so it takes the same permission as from a device. Removing it instead
-	// would make devices here execute the old commands that another site replays to that broker.
-	if record.IsCopy(rec) && (c.config.Permissions == nil || !c.config.Permissions.MayPublish(auth.MirrorTopic)) {
-		return errReplayed
+	if err := c.config.checkCopy(rec); err != nil {
+		return err
 	}
 	if m.mayBeSnapshot {
 		isObsolete, first := c.compare(m, remote)
@@ -139,11 +138,7 @@ func (c *connection) store(m *inbound, rec *batch.Record, seq uint64) error {
 			rec.Headers = slices.Insert(rec.Headers, 0, batch.RecordHeader{Key: record.HeaderSnapshot, Value: []byte("1")})
 		}
 	}
-	rec.Headers = slices.Insert(rec.Headers, 0, batch.RecordHeader{Key: record.HeaderBridge, Value: record.UnsafeBytes(c.config.Name)})
-	// The upstream already has it, and sites that read each other's topics would pass it back and forth.
-	if c.isFromUpstream && strings.HasPrefix(record.UnsafeString(remote), c.uplink.Prefix) {
-		rec.Headers = slices.Insert(rec.Headers, 0, batch.RecordHeader{Key: record.HeaderSource, Value: []byte(c.uplink.URL)})
-	}
+	c.addOrigin(rec, remote)
 	if m.Retain && c.shared {
 		c.snapshots.markReceived(remote)
 	}
@@ -152,6 +147,15 @@ func (c *connection) store(m *inbound, rec *batch.Record, seq uint64) error {
 		track(&c.snapshots.stored, hashBytes(m.Topic), hashBytes(m.Payload))
 	}
 	return err
+}
+
+// addOrigin adds the headers that keep a message from going back to where it came from.
+func (c *connection) addOrigin(rec *batch.Record, remote []byte) {
+	rec.Headers = slices.Insert(rec.Headers, 0, batch.RecordHeader{Key: record.HeaderBridge, Value: record.UnsafeBytes(c.config.Name)})
+	// The upstream already has it, and sites that read each other's topics would pass it back and forth.
+	if c.isFromUpstream && strings.HasPrefix(record.UnsafeString(remote), c.uplink.Prefix) {
+		rec.Headers = slices.Insert(rec.Headers, 0, batch.RecordHeader{Key: record.HeaderSource, Value: []byte(c.uplink.URL)})
+	}
 }
 
 // SetUnstored sets the function that passes QoS 0 records to local subscribers when they are rejected because
@@ -174,7 +178,10 @@ func (c *connection) append(p metadata.PartitionID, topic string, r *batch.Recor
 	}
 	backoff := retry.Backoff{Min: c.timing.minRetry, Max: c.timing.maxRetry}
 	for retry := false; ; retry = true {
-		err := c.appender.AppendFrom(c.ctx, from, p, r, c.window, seq)
+		err := c.reserve(p, r)
+		if err == nil {
+			err = c.appender.AppendFrom(c.ctx, from, p, r, c.window, seq)
+		}
 		switch {
 		case err == nil:
 			if retry {
@@ -208,17 +215,10 @@ func (c *connection) acknowledge(ctx context.Context) {
 		if messages, err = c.window.ready(ctx, messages); err != nil || len(messages) == 0 {
 			return
 		}
-		c.ack(messages)
-		c.window.release(len(messages))
+		n := len(messages)
+		c.ack(slices.DeleteFunc(messages, func(m *inbound) bool { return m.isWithheld }))
+		c.window.release(n)
 		c.endOverflow()
 		clear(messages) // frees the payloads
 	}
-}
-
-// reject counts a message that can never be stored.
-func (c *connection) reject(m *inbound, err error) {
-	c.state.rejected.Add(1)
-	text := fmt.Sprintf("message on topic %.100q: %v", m.Topic, err) // the size is omitted, since a large payload has been truncated
-	c.state.set(func(s *status.BridgeInbound) { s.LastRejected = text })
-	c.rejected.Warn("a message can't be stored and was acknowledged", incident.MessagesMissed.Attr(), "reason", err, "message", text)
 }

@@ -102,8 +102,7 @@ func (n *native) receivePublish(h packet.Header, body []byte) error {
 	if h.Truncated {
 		invalid = errTooLarge
 	}
-	// A message that can be identified must be acknowledged, or the broker would redeliver it on every
-	// connection.
+	// A message that can be identified must not close the connection, since the broker redelivers it on the next one.
 	identified := invalid == nil || (m.QoS <= 2 && m.DecodePartial(n.version, body))
 	if !identified || !packet.ValidTopic(m.Topic) || !utf8.Valid(m.Topic) {
 		return fmt.Errorf("%w: a malformed PUBLISH for the topic %.100q", client.ErrProtocol, packet.PeekTopic(body))
@@ -154,9 +153,9 @@ func (n *native) ack(messages []*inbound) {
 	for _, m := range messages {
 		switch m.QoS {
 		case 1:
-			n.acks = packet.AppendAck(n.acks, n.version, packet.TypePuback, m.PacketID, packet.Success)
+			n.acks = packet.AppendAck(n.acks, n.version, packet.TypePuback, m.PacketID, m.reason)
 		case 2:
-			n.acks = packet.AppendAck(n.acks, n.version, packet.TypePubrec, m.PacketID, packet.Success)
+			n.acks = packet.AppendAck(n.acks, n.version, packet.TypePubrec, m.PacketID, m.reason)
 		}
 	}
 	if len(n.acks) == 0 {

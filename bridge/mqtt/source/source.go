@@ -26,9 +26,11 @@ type Appender interface {
 
 // Router converts a message to a record, like mqtt.Router. Map fills in rec and returns the partition. rec
 // may alias p and the Router's own memory, since the source does not use it after the next call. A source
-// never calls Map concurrently. An error means that the message can never become a record.
+// never calls Map concurrently. An error means that the message is rejected.
 type Router interface {
 	Map(p *packet.Publish, rec *batch.Record) (metadata.PartitionID, error)
+	// MapRejected is like Map, for a message that is kept for an operator.
+	MapRejected(p *packet.Publish, reason string, rec *batch.Record) metadata.PartitionID
 }
 
 // Source reads messages from one external broker.
