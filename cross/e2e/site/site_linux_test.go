@@ -191,9 +191,8 @@ bootstrap_expect = %d
 		return nil, err
 	}
 	g.CommandPrefix = h.commandPrefix()
-	if s.flush > 0 { // with -D, strace execs the gateway and traces it from a child
-		g.CommandPrefix = append(g.CommandPrefix, "strace", "-D", "-f", "--seccomp-bpf", "-qq", "-o", os.DevNull, "-e", "trace=fsync,fdatasync",
-			"-e", fmt.Sprint("inject=fsync,fdatasync:delay_enter=", s.flush.Microseconds()))
+	if s.flush > 0 {
+		g.DelayFlushes(s.flush)
 	}
 	s.Gateways = append(s.Gateways, g)
 	s.Site.Gateways = append(s.Site.Gateways, g.Gateway)

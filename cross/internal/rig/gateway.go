@@ -102,6 +102,13 @@ func (g *Gateway) Set(table, key string, value any) error {
 	return os.WriteFile(g.ConfigFile(), []byte(changed), 0o644)
 }
 
+// DelayFlushes makes each fsync and fdatasync of the gateway take longer, which requires strace. Call it before Start.
+func (g *Gateway) DelayFlushes(delay time.Duration) {
+	// With -D, strace execs the gateway and traces it from a child. With --seccomp-bpf, other system calls stay fast.
+	g.CommandPrefix = append(g.CommandPrefix, "strace", "-D", "-f", "--seccomp-bpf", "-qq", "-o", os.DevNull, "-e", "trace=fsync,fdatasync",
+		"-e", "signal=none", "-e", fmt.Sprint("inject=fsync,fdatasync:delay_enter=", delay.Microseconds()))
+}
+
 // CollectGarbage makes the gateway collect garbage twice, which also empties its sync.Pools.
 func (g *Gateway) CollectGarbage(ctx context.Context) error {
 	for range 2 {

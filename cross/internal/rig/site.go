@@ -38,17 +38,18 @@ func root() string {
 }
 
 // StartSite starts an upstream, an uplink and one gateway. data is the gateway's data directory; if it is
-// empty, a temporary one is used. more is TOML to append to the gateway's local config.
-func StartSite(ctx context.Context, p Binaries, data, more string) (*Site, error) {
+// empty, a temporary one is used. more is TOML to append to the gateway's local config. The changes are applied
+// to the gateway before it starts.
+func StartSite(ctx context.Context, p Binaries, data, more string, changes ...func(*Gateway) error) (*Site, error) {
 	s := &Site{}
-	if err := s.startOne(ctx, p, data, more); err != nil {
+	if err := s.startOne(ctx, p, data, more, changes...); err != nil {
 		s.Close()
 		return nil, err
 	}
 	return s, nil
 }
 
-func (s *Site) startOne(ctx context.Context, p Binaries, data, more string) error {
+func (s *Site) startOne(ctx context.Context, p Binaries, data, more string, changes ...func(*Gateway) error) error {
 	if err := s.startUpstream(p); err != nil {
 		return err
 	}
@@ -60,6 +61,11 @@ func (s *Site) startOne(ctx context.Context, p Binaries, data, more string) erro
 		return err
 	}
 	s.Gateways = []*Gateway{s.Gateway}
+	for _, change := range changes {
+		if err := change(s.Gateway); err != nil {
+			return err
+		}
+	}
 	if err := s.Gateway.Start(ctx); err != nil {
 		return fmt.Errorf("starting the gateway: %w", err)
 	}
