@@ -89,7 +89,7 @@ explore: ## look for new faults for DURATION=1h: new seeds, fuzzing, emulators a
 soak: ## a site with random failures for DURATION=1h: it must lose nothing, and leak nothing (Java, Maven)
 	$(GO) test -tags e2e,verify -count=1 -timeout 0 -v -run TestSoak ./cross/e2e/soak -args -duration $(DURATION) -seed $(or $(SEED),0)
 
-bench: ## the reference workload on slow links (root, Java, Maven, Mosquitto); DATA=file, and ARGS=-help for other benchmarks
+bench: ## the reference workload on slow links (root, Java, Maven, Mosquitto, strace); DATA=file, and ARGS=-help for other benchmarks
 	@$(GO) build -o build/ ./cross/bench && build/bench $(DATA_FLAG) $(ARGS)
 
 bench-peers: ## a gateway beside Mosquitto and NATS, and on a small board (root, Mosquitto); ARGS=-help

@@ -28,6 +28,11 @@ const (
 	// The devices whose topics match watchedFilter have a subscriber in the last phase.
 	watchedDevices = 6
 	watchedFilter  = "shop/watched/#"
+
+	// slowFlush is how long a slow SD card takes to flush.
+	slowFlush = 120 * time.Millisecond
+	// resendAfter is how long some firmware waits for a PUBACK.
+	resendAfter = 500 * time.Millisecond
 )
 
 // wearLoad is a row of the table. Each device publishes one reading per second.
@@ -40,6 +45,7 @@ type wearLoad struct {
 	noisy     bool    // the readings are not from the data set, but random values in 50 to 250 bytes
 	dashboard bool    // a client subscribes to # from the start
 	spent     bool    // the gateways start without an allowance
+	slow      bool    // each flush takes slowFlush, and the p99 of the PUBACKs has resendAfter as its goal
 	goal      float64 // GB a day, or 0
 }
 
@@ -55,6 +61,8 @@ var wearLoads = []wearLoad{
 	{name: "three nodes, 100 devices", nodes: 3, devices: 100, qos: 1, goal: 3},
 	{name: "three nodes, 300 devices, dashboard, allowance spent", nodes: 3, devices: 300, qos: 1, dashboard: true, spent: true, goal: budgetGB},
 	{name: "three nodes, 60 devices, QoS 2, allowance spent", nodes: 3, devices: 60, qos: 2, spent: true, goal: budgetGB},
+	{name: "100 devices, slow flushes", nodes: 1, devices: 100, qos: 1, slow: true},
+	{name: "three nodes, 100 devices, slow flushes", nodes: 3, devices: 100, qos: 1, slow: true},
 }
 
 // wearPhases holds the length of each phase of a measurement, in seconds.
@@ -76,6 +84,11 @@ type wearResult struct {
 // flashWear measures how much gateways with a write budget write per day, and how long devices and subscribers wait.
 func flashWear(ctx context.Context, p *plan) error {
 	loads := slices.DeleteFunc(slices.Clone(wearLoads), func(l wearLoad) bool { return p.rows != nil && !p.rows.MatchString(l.name) })
+	if slices.ContainsFunc(loads, func(l wearLoad) bool { return l.slow }) {
+		if _, err := exec.LookPath("strace"); err != nil {
+			return fmt.Errorf("the rows with slow flushes need strace; install it, or select other rows with -row: %w", err)
+		}
+	}
 	if _, err := p.gatewayBinary(ctx); err != nil {
 		return err
 	}
@@ -91,7 +104,8 @@ func flashWear(ctx context.Context, p *plan) error {
 	ourPhases := fullOrQuick(p, wearPhases{35, 90, 15}, quick)
 	theirPhases := fullOrQuick(p, wearPhases{3, 12, 15}, quick)
 	t := newTable(p.out, "Flash wear", fmt.Sprintf("Each device publishes one reading per second. The write budget is %d GB a day. "+
-		"Bytes are counted for %d s at each node's block device, and the highest figure is shown. NATS syncs each write, but does not store QoS 0.", budgetGB, ourPhases.counted),
+		"Bytes are counted for %d s at each node's block device, and the highest figure is shown. NATS syncs each write, but does not store QoS 0. "+
+		"Slow flushes take %v.", budgetGB, ourPhases.counted, slowFlush),
 		"load", "server", "GB a day", "goal", "PUBACK p50 ms", "p99 ms", "subscriber p50 ms", "p99 ms")
 	ours, err := p.measureEach(ctx, loads, ourPhases, p.cisternWear)
 	if err != nil {
@@ -108,6 +122,10 @@ func flashWear(ctx context.Context, p *plan) error {
 			p.figure("wear, "+l.name+": GB a day", ours[i].gbPerDay, atMost(l.goal))
 		}
 		t.row(append([]any{l.name, "Cistern", ours[i].gbPerDay, goal}, ours[i].latencies(l)...)...)
+		if l.slow {
+			p.figure("wear, "+l.name+": PUBACK p99 ms", ours[i].puback(99), atMost(millis(resendAfter)))
+			continue // see natsWear
+		}
 		t.row(append([]any{"", "NATS", theirs[i].gbPerDay, ""}, theirs[i].latencies(l)...)...)
 		if l.qos > 0 {
 			p.comparison.Cost("wear, "+l.name, "bytes written", ours[i].gbPerDay, "NATS", theirs[i].gbPerDay)
@@ -239,14 +257,20 @@ func (p *plan) startWearGateways(ctx context.Context, w *wearRun) (*rig.Site, er
 		}
 		return dir, err
 	}
+	delayFlushes := func(g *rig.Gateway) error {
+		if w.slow {
+			g.DelayFlushes(slowFlush)
+		}
+		return nil
+	}
 	if w.nodes == 1 {
 		dir, err := newDataDir()
 		if err != nil {
 			return nil, err
 		}
-		return rig.StartSite(ctx, binaries, dir, config)
+		return rig.StartSite(ctx, binaries, dir, config, delayFlushes)
 	}
-	return rig.StartMembers(ctx, binaries, w.nodes, config, func(g *rig.Gateway) error {
+	return rig.StartMembers(ctx, binaries, w.nodes, config, delayFlushes, func(g *rig.Gateway) error {
 		dir, err := newDataDir()
 		if err != nil {
 			return err
@@ -268,6 +292,9 @@ func spendAllowance(dir string) error {
 
 // natsWear measures NATS JetStream. A subscriber that is offline makes it keep the readings.
 func (p *plan) natsWear(ctx context.Context, w *wearRun) (r wearResult, err error) {
+	if w.slow { // the rows are about Cistern's wait for a shared commit, and have no peer
+		return r, nil
+	}
 	routes := make([]string, w.nodes)
 	for i := range routes {
 		if routes[i], err = rig.FreeAddress(); err != nil {
