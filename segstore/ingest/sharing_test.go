@@ -114,7 +114,7 @@ func TestWhoWaitsForOthers(t *testing.T) {
 		}{
 			{"QoS 0", "auto", unawaited, 900 * time.Millisecond},
 			{"a short patience", "auto", Sender{Client: "a", Patience: 200 * time.Millisecond}, 200 * time.Millisecond},
-			{"a long patience", "auto", Sender{Client: "a", Patience: time.Minute}, 450 * time.Millisecond},
+			{"a long patience", "auto", Sender{Client: "a", Patience: time.Minute}, 440 * time.Millisecond},
 			{"no patience", "auto", Sender{Client: "a"}, 0},
 			{"the gateway's own record", "auto", Sender{}, 0},
 			{"the only client", "auto", Sender{Client: "other", Patience: time.Second}, 0},
