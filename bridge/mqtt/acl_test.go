@@ -44,7 +44,7 @@ func (p userPermissions) MaySubscribe(filter string) bool {
 func TestACL(t *testing.T) {
 	for _, v := range []packet.Version{packet.V311, packet.V5} {
 		for qos := range byte(3) {
-			g := autoCommit(start(t, storeRejectedMessages, func(c *setup) { c.Access = userACL{} }))
+			g := autoCommit(start(t, func(c *setup) { c.Access = userACL{} }))
 			adam, eve := g.connect(v, "a", asUser("adam")), g.connect(v, "e", asUser("eve"), func(p *packet.Connect) {
 				p.HasWill, p.Will.Topic, p.Will.Payload = true, []byte("adam/door"), []byte("open")
 			})

@@ -27,7 +27,7 @@ func TestSenderHeaders(t *testing.T) {
 		"no users":          {func(*setup) {}, nil, byAddress},
 	} {
 		t.Run(name, func(t *testing.T) {
-			g := autoCommit(start(t, storeRejectedMessages, test.change, func(c *setup) {
+			g := autoCommit(start(t, test.change, func(c *setup) {
 				c.RouteList = []record.Route{{Filter: "#", Stream: "mqtt", Acks: metadata.AcksAll, AddsUser: true, AddsClient: true}}
 			}))
 			c := g.connect(packet.V5, "press-7", asUser("adam"), keepSession, withWill("will", "gone", 1, false))
@@ -35,12 +35,11 @@ func TestSenderHeaders(t *testing.T) {
 			c.publishAcked("retained", 2, retain)
 			c.publish("qos2", 2, 3)
 			c.expectAck(packet.TypePubrec)
-			c.publish("$rejected", 1, 4, retain)
-			c.expectAck(packet.TypePuback)
 			c.nc.Close()
 			await.True(t, func() bool { return len(g.store.records("mqtt")) == 4 }, "the will")
+			g.connect(packet.V311, "press-7", asUser("adam")).publishAcked("$rejected", 4, retain)
 
-			for _, r := range append(g.store.records("mqtt"), g.wantRejected(t, 1)...) {
+			for _, r := range append(g.store.records("mqtt"), g.wantKept(t, 1)...) {
 				values := map[string][]string{}
 				for _, h := range r.Headers {
 					values[h.Key] = append(values[h.Key], string(h.Value))

@@ -50,8 +50,11 @@ func TestLargestPacket(t *testing.T) {
 	g := autoCommit(start(t))
 	c := g.connect(packet.V311, "dev")
 	c.publishAcked("a", 1, withPayload(make([]byte, MaxPacketBytes-10)))
-	c.publishAcked("a", 2, withPayload(make([]byte, MaxPacketBytes-9))) // rejected but acknowledged, so that it is not resent
-	g.expectRecords(1)
+	c.publish("a", 1, 2, withPayload(make([]byte, MaxPacketBytes-9))) // it can't be kept, so it gets no ack
+	c.publish("a", 1, 3)
+	c.expectAckOf(packet.TypePuback, 3)
+	g.expectRecords(2)
+	g.wantKept(t, 0)
 }
 
 // A client that sends pings and never reads the responses is disconnected.

@@ -147,7 +147,7 @@ func TestRejectedMessagesAreReported(t *testing.T) {
 	} {
 		for _, v := range versions {
 			t.Run(fmt.Sprint(name, " ", v), func(t *testing.T) {
-				g := start(t)
+				g := autoCommit(start(t))
 				c := g.connect(v, "logger", func(p *packet.Connect) { p.HasUserName, p.UserName = true, []byte("adam") })
 				p := packet.Publish{Topic: []byte(test.topic), QoS: 1, PacketID: 1, Payload: make([]byte, test.bytes)}
 				c.nc.Write(p.AppendTo(nil, c.v)) // fails if the connection is closed first

@@ -46,7 +46,7 @@ func TestRandomClients(t *testing.T) {
 
 func runRandomClients(t *testing.T, seed uint64) {
 	newRNG := func(stream uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, stream)) }
-	g := start(t, inMemory, withRetained, storeRejectedMessages, func(c *setup) {
+	g := start(t, inMemory, withRetained, func(c *setup) {
 		c.Access, c.Limits = userACL{}, Limits{}
 		if seed%2 == 1 {
 			c.Limits = Limits{Connections: 3, ReceiveMaximum: 4, QueueMessages: 3, MemoryBytes: 64 << 10}
@@ -82,7 +82,7 @@ func runRandomClients(t *testing.T, seed uint64) {
 	for _, r := range g.store.records(metadata.DefaultStream) {
 		stored[string(r.Value)]++
 	}
-	for _, r := range g.store.records(metadata.RejectedStream) {
+	for _, r := range g.store.records(metadata.KeptMessagesStream) {
 		rejected[string(r.Value)]++
 	}
 	acked := 0
@@ -95,8 +95,8 @@ func runRandomClients(t *testing.T, seed uint64) {
 			if m.acked && stored[m.payload]+rejected[m.payload] == 0 {
 				t.Errorf("message %s was acknowledged but not stored", m.payload)
 			}
-			if m.qos == 2 && stored[m.payload] > 1 {
-				t.Errorf("message %s was stored %d times", m.payload, stored[m.payload])
+			if n := stored[m.payload] + rejected[m.payload]; m.qos == 2 && n > 1 {
+				t.Errorf("message %s was stored %d times", m.payload, n)
 			}
 		}
 	}
