@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -180,6 +181,39 @@ func write(t *testing.T, path string, b []byte) {
 	}
 }
 
+// Mosquitto forgets a message that has been kept. It holds on to one that can't be, and still delivers later ones.
+func TestMosquittoKeepsWithheldMessages(t *testing.T) {
+	for _, protocol := range []client.Protocol{client.V311, client.V5} {
+		for qos := byte(1); qos <= 2; qos++ {
+			t.Run(fmt.Sprint(protocol, " QoS ", qos), func(t *testing.T) {
+				m := startMosquitto(t, "")
+				p, a := m.publisher(), &fakeAppender{}
+				config := m.config()
+				config.Topics, config.Protocol = rules(int(qos), "plant/#", "bad/#"), protocol
+				s := newTestSource(t, config, a)
+				stop := run(t, s)
+				await.True(t, isConnected(s), "connection")
+				waitForToken(t, p.Publish("plant/picture", qos, false, large(maxKeptValue+1)))
+				waitForToken(t, p.Publish("bad/topic", qos, false, "unrouted"))
+				waitForToken(t, p.Publish("plant/temp", qos, false, "1"))
+				await.True(t, func() bool { st := s.Status(); return st.Committed == 2 && st.InWindow == 0 }, "the later messages")
+				stop()
+
+				s = newTestSource(t, config, a)
+				run(t, s)
+				await.True(t, isConnected(s), "connection")
+				waitForToken(t, p.Publish("plant/temp", qos, false, "2"))
+				await.True(t, func() bool { return slices.Contains(a.stored(), "2") }, "the last message")
+				if st := s.Status(); st.Rejected != 1 || !strings.Contains(st.LastRejected, "plant/picture") {
+					t.Errorf("status: got %+v, want only the picture redelivered", st)
+				}
+				a.expectStored(t, numbers(1, 2))
+				a.expectKept(t, keptMessage{Topic: "bad/topic", Payload: "unrouted", Reason: "no route"})
+			})
+		}
+	}
+}
+
 // A source that switches to MQTT 5 resumes and keeps its MQTT 3.1.1 session.
 func TestMosquittoWithMQTT5(t *testing.T) {
 	m := startMosquitto(t, "")
@@ -194,8 +228,8 @@ func TestMosquittoWithMQTT5(t *testing.T) {
 		waitForToken(t, p.Publish("plant/large", 2, false, make([]byte, 2<<20)))
 		await.True(t, func() bool { st := s.Status(); return st.Rejected == 1 && st.InWindow == 0 }, "the large message")
 		stop()
-		if st := s.Status(); st.Protocol != string(protocol) || st.Committed != int64(min(round, 1)*10) {
-			t.Errorf("round %d: got %+v, want the 10 queued messages", round, st)
+		if st := s.Status(); st.Protocol != string(protocol) || st.Committed != int64(min(round, 1)*10+1) {
+			t.Errorf("round %d: got %+v, want the 10 queued messages and the kept one", round, st)
 		}
 		publish(t, p, "plant/temp", 1, 10, false)
 	}

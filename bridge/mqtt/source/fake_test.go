@@ -189,28 +189,39 @@ func (c *brokerConn) awaitClose() {
 type fakeAppender struct {
 	mu        sync.Mutex
 	records   []string // values, in the order of Append
+	kept      []keptMessage
 	pending   []completion
 	manual    bool  // commit only when the test calls commit
 	appendErr error // if not nil, Append returns this error
 	calls     int   // number of calls to Append
 }
 
+// keptMessage is the record of a rejected message.
+type keptMessage struct{ Bridge, Topic, Payload, Reason string }
+
+// The largest values that a fakeAppender takes for a stream, and for rejected messages.
+const maxStreamValue, maxKeptValue = 900_000, 2 << 20
+
 type completion struct {
 	c   ingest.Completion
 	seq uint64
 }
 
-func (a *fakeAppender) AppendFrom(_ context.Context, _ ingest.Sender, _ metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
+func (a *fakeAppender) AppendFrom(_ context.Context, _ ingest.Sender, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.calls++
 	if a.appendErr != nil {
 		return a.appendErr
 	}
-	if len(r.Value) > 900_000 {
+	switch isKept := p.Stream == metadata.KeptMessagesStream; {
+	case len(r.Value) > maxKeptValue, !isKept && len(r.Value) > maxStreamValue:
 		return fmt.Errorf("record of %d bytes: %w", len(r.Value), ingest.ErrTooLarge)
+	case isKept:
+		a.kept = append(a.kept, keptMessage{record.BridgeOf(r), string(r.Key), string(r.Value), record.RejectionOf(r).Reason})
+	default:
+		a.records = append(a.records, string(r.Value))
 	}
-	a.records = append(a.records, string(r.Value))
 	a.pending = append(a.pending, completion{c, seq})
 	if !a.manual {
 		go a.commit(nil)
@@ -250,6 +261,15 @@ func (a *fakeAppender) expectStored(t *testing.T, want []string) {
 	}
 }
 
+func (a *fakeAppender) expectKept(t *testing.T, want ...keptMessage) {
+	t.Helper()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if !slices.Equal(a.kept, want) {
+		t.Errorf("kept messages: got %.80q, want %.80q", a.kept, want)
+	}
+}
+
 // expectError waits until the source is idle, and checks that it is disconnected with an error that contains
 // text.
 func expectError(t *testing.T, s *Source, text string) {
@@ -273,6 +293,12 @@ func (fakeRouter) Map(p *packet.Publish, r *batch.Record) (metadata.PartitionID,
 		r.Headers = append(r.Headers, batch.RecordHeader{Key: record.HeaderReplayed})
 	}
 	return metadata.PartitionID{Stream: metadata.DefaultStream}, nil
+}
+
+func (fakeRouter) MapRejected(p *packet.Publish, reason string, r *batch.Record) metadata.PartitionID {
+	r.Key, r.Value, r.Timestamp = p.Topic, p.Payload, time.Now().UnixMilli()
+	r.Headers = append(r.Headers, batch.RecordHeader{Key: record.HeaderRejected, Value: []byte(reason)})
+	return metadata.PartitionID{Stream: metadata.KeptMessagesStream}
 }
 
 var testConfig = Config{URL: "mqtt://broker", ClientID: "gateway-1", Topics: rules(1, "plant/#"), Window: 10}

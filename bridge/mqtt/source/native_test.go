@@ -93,8 +93,8 @@ func (b *brokerV5) expectAcks(want string) {
 	}
 }
 
-// With MQTT 5 as well, messages are acknowledged after their commit and in order, even behind one that cannot
-// be stored.
+// With MQTT 5 as well, messages are acknowledged after their commit and in order, even behind ones that cannot
+// be kept and get no acknowledgment.
 func TestAckAfterCommitWithMQTT5(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := &fakeAppender{manual: true}
@@ -109,7 +109,7 @@ func TestAckAfterCommitWithMQTT5(t *testing.T) {
 		b.publish(4, "plant/a")
 		b.expectAcks("")
 		a.commit(nil)
-		b.expectAcks("1 2 3 4")
+		b.expectAcks("1 4")
 		a.expectStored(t, []string{"1", "4"})
 		if st := s.Status(); st.Rejected != 2 || st.Protocol != string(client.V5) {
 			t.Errorf("status: got %+v, want MQTT 5 and 2 rejected messages", st)
@@ -207,7 +207,7 @@ func TestQoS0ReachesSubscribersWhileTheDiskIsFull(t *testing.T) {
 	})
 }
 
-// A broker can send any topic. Those outside the inbound rules are acknowledged, but reach neither the log nor a subscriber.
+// A broker can send any topic. Those outside the inbound rules are refused, but reach neither the log nor a subscriber.
 func TestOnlyRulesLetMessagesIn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		config := testConfig
@@ -216,7 +216,7 @@ func TestOnlyRulesLetMessagesIn(t *testing.T) {
 		delivered, acks := "", 0
 		s.SetUnstored(func(_ metadata.PartitionID, r *batch.Record) { delivered += string(r.Value) })
 		send := func(b []byte) error {
-			if packet.Type(b[0]>>4) == packet.TypePuback {
+			if packet.Type(b[0]>>4) == packet.TypePuback && packet.Reason(b[len(b)-1]) == packet.NotAuthorized {
 				acks++
 			}
 			return nil
@@ -236,7 +236,7 @@ func TestOnlyRulesLetMessagesIn(t *testing.T) {
 		}
 		receive("weather/wind", 0)
 		if unmatched := s.Status().Unmatched; delivered != "weather/wind" || unmatched != 8 || acks != 4 {
-			t.Errorf("got %q, %d unmatched and %d acknowledged; want weather/wind, 8 and 4", delivered, unmatched, acks)
+			t.Errorf("got %q, %d unmatched and %d refused; want weather/wind, 8 and 4", delivered, unmatched, acks)
 		}
 	})
 }

@@ -244,7 +244,7 @@ func TestFailedCommitClosesConnection(t *testing.T) {
 	})
 }
 
-func TestInvalidMessagesAreAcknowledged(t *testing.T) {
+func TestRejectedMessagesAreCounted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := &fakeAppender{}
 		config := testConfig
@@ -257,7 +257,7 @@ func TestInvalidMessagesAreAcknowledged(t *testing.T) {
 		p.publish(4, 4, payload(large(pahoconn.MaxPacketBytes+1))) // too large for pahoconn
 		p.publish(0, 0, payload(large(3*pahoconn.MaxPacketBytes)), qos(0))
 		p.publish(5, 5)
-		p.expectAcks(ids(1, 5)...)
+		p.expectAcks(1, 2, 3, 5) // 4 can't be kept
 		a.expectStored(t, []string{"1", "5"})
 		// Two goroutines reject messages, so LastRejected may be any of the large ones.
 		st := s.Status()
@@ -362,8 +362,12 @@ func TestReplayedMessagesNeedPermission(t *testing.T) {
 			p.expectAcks(1, 2)
 			a.expectStored(t, want)
 			isReported := strings.Contains(s.Status().LastRejected, "topic write $kafka/mirror")
-			if isDropped := len(want) == 1; isReported != isDropped {
+			isRejected := len(want) == 1
+			if isReported != isRejected {
 				t.Errorf("with the ACL %q: LastRejected is %q", rules, s.Status().LastRejected)
+			}
+			if isRejected {
+				a.expectKept(t, keptMessage{Topic: "replayed/a", Payload: "1", Reason: errReplayed.Error()})
 			}
 		})
 	}
