@@ -47,6 +47,7 @@ type simulation struct {
 	log       *siteLog
 	broker    *broker
 	siteState *siteState
+	letters   fakeDLQ       // survives everything, as if it had a replica elsewhere
 	gateways  []*simGateway // running gateways; the last one drains, and the others have not noticed that it took over
 	mergedAt  []int64       // see noteMergedRanges
 	image     image         // an older image of the disk; see stepImage
@@ -173,7 +174,8 @@ type simGateway struct {
 	mu      sync.Mutex
 	fenced  bool // the site rejects its writes
 
-	released atomic.Int64 // offset passed to the last Config.OnCursor call
+	queued   map[recordID]bool // the dead letters that it has added, or that the site had when it started; guarded by broker.mu
+	released atomic.Int64      // offset passed to the last Config.OnCursor call
 }
 
 // checkReleased checks that retention can't delete records that the gateway is about to resend.
@@ -258,8 +260,25 @@ func (g *simGateway) Add(p DeadLetter) error {
 		if g.w.broker.poison[rec] == "" {
 			g.w.broker.violations = append(g.w.broker.violations, fmt.Sprintf("record %+v was dead-lettered, but the upstream accepts it", rec))
 		}
+		if g.queued[rec] {
+			g.w.broker.violations = append(g.w.broker.violations, fmt.Sprintf("record %+v was sent again, although it is a dead letter", rec))
+		}
+		g.queued[rec] = true
 	}
-	return nil
+	return g.w.letters.Add(p)
+}
+
+// deadLetters returns the records in the dead-letter queue.
+func (s *simulation) deadLetters() map[recordID]bool {
+	s.letters.mu.Lock()
+	defer s.letters.mu.Unlock()
+	all := map[recordID]bool{}
+	for _, p := range s.letters.batches {
+		for r := range records(p.Batch) {
+			all[r] = true
+		}
+	}
+	return all
 }
 
 // start starts a gateway, whose high watermark may randomly be too low at first.
@@ -299,6 +318,7 @@ func (s *simulation) startWithLimit(limit int64) {
 	n.sink.origin = origin{s.seed, s.order}
 	n.view.hidesEnd = s.mutants.earlySplit
 	cfg := Config{Sink: n.sink, State: n, DLQ: n, AddsIDs: true, Order: s.order, Logger: slog.New(slog.DiscardHandler), CutOff: n.isFenced, OnPossibleDuplicates: n.onPossibleDuplicates}
+	cfg.NextDeadLetter, n.queued = s.letters.next, s.deadLetters()
 	if modelLog {
 		cfg.Logger = slog.New(slog.NewTextHandler(s, nil)).With("gateway", s.started)
 	}

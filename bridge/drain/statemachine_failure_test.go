@@ -36,6 +36,18 @@ func (d *fakeDLQ) Add(p DeadLetter) error {
 	return nil
 }
 
+// next implements Config.NextDeadLetter.
+func (d *fakeDLQ) next(branch string, from int64) (first Range) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, p := range d.batches {
+		if p.Branch == branch && p.LastOffset >= from && (first == Range{} || p.FirstOffset < first.From) {
+			first = Range{From: p.FirstOffset, To: p.LastOffset + 1}
+		}
+	}
+	return first
+}
+
 // offsets returns the offsets of the dead-lettered records, and checks them against the bounds of each batch.
 func (d *fakeDLQ) offsets(t *testing.T) (all []int64) {
 	t.Helper()
@@ -97,7 +109,13 @@ func (d *delivery) offsets() (all []int64) {
 
 // deliver drains the log to an upstream that checks sequence numbers and accepts every batch for which reject
 // returns nil.
-func (td *testDrain) deliver(t *testing.T, reject func(out []byte) error) (d delivery) {
+func (td *testDrain) deliver(t *testing.T, reject func(out []byte) error) delivery {
+	t.Helper()
+	return td.deliverBatches(t, func(s *sentBatch) error { return reject(s.b) })
+}
+
+// deliverBatches is like deliver, for a test that needs more than a batch's bytes.
+func (td *testDrain) deliverBatches(t *testing.T, reject func(*sentBatch) error) (d delivery) {
 	t.Helper()
 	sequences := map[int64]int32{} // next sequence number by producer ID
 	for idle, before := 0, int64(0); idle < 3; idle++ {
@@ -108,7 +126,7 @@ func (td *testDrain) deliver(t *testing.T, reject func(out []byte) error) (d del
 			for _, s := range sent {
 				if next, known := sequences[s.id]; known && next != s.sequence {
 					s.done(-1, &Error{Kind: OutOfSequence, Err: errors.New("out of order")})
-				} else if err := reject(s.b); err != nil {
+				} else if err := reject(s); err != nil {
 					sequences[s.id] = s.sequence
 					d.rejected++
 					s.done(-1, err)

@@ -112,8 +112,13 @@ func (l *Log) HighWatermark() int64 { l.mu.Lock(); defer l.mu.Unlock(); return l
 // EndOffset returns the log end offset.
 func (l *Log) EndOffset() int64 { return l.HighWatermark() }
 
-// EndOffsetForEpoch returns the given epoch and the log end offset, since all records have the same epoch.
-func (l *Log) EndOffsetForEpoch(epoch int32) (int32, int64) { return epoch, l.EndOffset() }
+// EndOffsetForEpoch implements drain.Log. All records have the leader epoch [Epoch].
+func (l *Log) EndOffsetForEpoch(epoch int32) (int32, int64) {
+	if epoch < Epoch {
+		return -1, -1
+	}
+	return Epoch, l.EndOffset()
+}
 
 // Watch returns a channel that is signaled after each append.
 func (l *Log) Watch() (<-chan struct{}, func()) { return l.watchers.Watch() }
