@@ -235,6 +235,11 @@ func TestProduceResponses(t *testing.T) {
 		{"table", nil, 9, -1, func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = metadata.TablePrefix + "users" }, 5, kerr.InvalidTopicException},
 		{"commands stream", nil, 9, -1, func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = metadata.CommandsStream }, 5, kerr.InvalidTopicException},
 		{"receipts", nil, 9, -1, func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = metadata.ReceiptsStream }, 5, kerr.InvalidTopicException},
+		{"too large", nil, 9, -1, func(r *kmsg.ProduceRequest) {
+			r.Topics[0].Partitions[0].Records = makeLarge(t)
+		}, 5, kerr.MessageTooLarge},
+		{"kept messages", nil, 9, -1, func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = metadata.KeptMessagesStream }, 5, kerr.InvalidTopicException},
+		{"dead letters", nil, 9, -1, func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = metadata.DeadLettersStream }, 5, kerr.InvalidTopicException},
 		{"full", replica.ErrFull, 9, -1, nil, metadata.AcksAll, kerr.KafkaStorageError},
 		{"too few replicas", replica.ErrNotEnoughReplicas, 9, -1, nil, metadata.AcksAll, kerr.NotEnoughReplicas},
 		{"timeout", errNoResponse, 9, -1, nil, metadata.AcksAll, kerr.RequestTimedOut},
