@@ -179,7 +179,7 @@ func testBridgeTakeover(t *testing.T, direction string) {
 // The broker gets the waiting messages when it returns. (90 s)
 func TestBridgeWaitsForItsBroker(t *testing.T) {
 	t.Parallel()
-	s := startBridgedSite(t, &Site{toml: Stream(3, 2), internalTOML: longTimeouts + longProbes, noReports: true}, "plant/#", "both")
+	s := startBridgedSite(t, &Site{toml: Stream(3, 2), internalTOML: longTimeouts + longProbes, report: "0s"}, "plant/#", "both")
 	runner := s.awaitRunner(t)
 	s.rejectOnly(t, s.Gateways...)
 	for i, u := range measureIdle(t, s.Site) {

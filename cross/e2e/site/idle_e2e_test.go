@@ -68,7 +68,7 @@ func BenchmarkIdle(b *testing.B) {
 
 // startIdleSite starts a site without reports, which each gateway would store once in five minutes.
 func startIdleSite(t testing.TB) *Site {
-	return startSiteWith(t, 3, &Site{toml: Stream(3, 2), noReports: true})
+	return startSiteWith(t, 3, &Site{toml: Stream(3, 2), report: "0s"})
 }
 
 // idleSpan is the duration of a measurement.

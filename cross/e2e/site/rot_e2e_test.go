@@ -213,10 +213,6 @@ func TestLeaderRepairsPackedRecords(t *testing.T) {
 	finishAndCheckExcept(t, s, g)
 }
 
-func hasWarning(d *api.Document, code api.Code) bool {
-	return slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == code })
-}
-
 // Records on a gateway's disk are corrupted while it is down. It reads its open segments at startup, and
 // repairs the damaged records in them before it is in sync. It repairs the rest when it drains. (15 s)
 func TestRestartRepairsRecords(t *testing.T) {

@@ -4,11 +4,9 @@ package site
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"net"
 	"net/url"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -99,13 +97,9 @@ func TestSessionMovesToAnotherGateway(t *testing.T) {
 // storedPayloads returns how often each payload is stored.
 func storedPayloads(t *testing.T, g *Gateway, filter string) map[string]int {
 	t.Helper()
-	out, err := g.Run("tail", filter, "--from", "beginning", "--follow=false", "--json")
-	must(t, err)
 	stored := map[string]int{}
-	for line := range strings.Lines(out) {
-		var r struct{ Value string }
-		must(t, json.Unmarshal([]byte(line), &r))
-		stored[r.Value]++
+	for _, r := range tailAll(t, g, filter) {
+		stored[string(r.Value)]++
 	}
 	return stored
 }

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"cistern/agent/api"
-	"cistern/cross/internal/fakekafka"
 	"cistern/cross/internal/rig"
 	"cistern/cross/internal/rig/rigtest"
 	"cistern/gossip/base/await"
@@ -166,9 +165,9 @@ func finishAndCheck(t testing.TB, s *Site, fleets ...*Fleet) *Findings {
 
 func readUpstream(t testing.TB, s *Site) (arrived []Record) {
 	t.Helper()
-	must(t, fakekafka.NewReader(s.Upstream.Address()).Each(await.Context(t), metadata.DefaultStream, func(r fakekafka.Record) {
+	for _, r := range upstreamRecords(t, s, stream) {
 		arrived = append(arrived, Record{r.Key, r.Value})
-	}))
+	}
 	return arrived
 }
 

@@ -57,7 +57,7 @@ type Site struct {
 	separateUplink bool          // with an UplinkHost
 	noUplink       string        // name of a gateway without an uplink
 	noUpstream     bool          // no gateway has an uplink
-	noReports      bool          // status.report is 0
+	report         string        // status.report; if "", the default
 	joinEarlier    bool          // site.join has only gateways with a lower number
 	listensOnAll   bool          // the MQTT listener is on all addresses
 	rebalanceAfter string        // if "", 10s
@@ -184,8 +184,8 @@ bootstrap_expect = %d
 		data = cmp.Or(s.data, data)
 	}
 	g.Gateway, err = rig.NewGatewayAt(s.programs.Cistern, name, listener, g.dir, data, uplink, toml)
-	if err == nil && s.noReports {
-		err = g.Gateway.Set("status", "report", "0s")
+	if err == nil && s.report != "" {
+		err = g.Gateway.Set("status", "report", s.report)
 	}
 	if err != nil {
 		return nil, err

@@ -24,7 +24,11 @@ type pair struct {
 
 func startPair(t *testing.T, internalTOML string) *pair {
 	t.Parallel()
-	s := startSiteWith(t, 2, &Site{toml: Stream(0, 0), internalTOML: internalTOML})
+	return newPair(t, startSiteWith(t, 2, &Site{toml: Stream(0, 0), internalTOML: internalTOML}))
+}
+
+// newPair waits until the gateways of a new site have their roles.
+func newPair(t *testing.T, s *Site) *pair {
 	p := &pair{Site: s, t: t, primary: s.Gateways[0], standby: s.Gateways[1]}
 	p.awaitRoles()
 	return p

@@ -26,7 +26,7 @@ func TestUsersReachAllGateways(t *testing.T) {
 	must(t, off.Start(ctx))
 	awaitUsers(t, s, "press-1\npress-2\n")
 
-	killed := tableLeader(t, s)
+	killed := tableLeader(t, s, "users")
 	killed.Kill()
 	others := s.Others(killed)
 	changeUsers(t, others[0], "add", "press-3", "--generate")
@@ -56,18 +56,18 @@ func awaitUsers(t *testing.T, s *Site, want string) {
 	}
 }
 
-// tableLeader returns the gateway that leads the table of users.
-func tableLeader(t *testing.T, s *Site) *Gateway {
+// tableLeader returns the gateway that leads a table.
+func tableLeader(t *testing.T, s *Site, table string) *Gateway {
 	t.Helper()
 	d, err := s.Gateways[0].Status(t.Context())
 	must(t, err)
 	for _, x := range d.Streams {
 		for _, g := range s.Gateways {
-			if x.Name == metadata.TablePrefix+"users" && x.Partitions[0].Leader == g.Gateway.Name {
+			if x.Name == metadata.TablePrefix+table && x.Partitions[0].Leader == g.Gateway.Name {
 				return g
 			}
 		}
 	}
-	t.Fatalf("the table of users has no leader: %+v", d.Streams)
+	t.Fatalf("the table %s has no leader: %+v", table, d.Streams)
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -18,6 +19,7 @@ type Record struct {
 	Offset    int64
 	Key       string // MQTT topic
 	Value     []byte
+	Timestamp time.Time
 
 	ProducerID int64
 	Headers    []kgo.RecordHeader
@@ -75,7 +77,7 @@ func (r *Reader) Each(ctx context.Context, topic string, visit func(Record)) err
 		fetches.EachRecord(func(k *kgo.Record) {
 			end := ends[k.Partition]
 			if k.Offset < end {
-				visit(Record{k.Topic, k.Partition, k.Offset, string(k.Key), k.Value, k.ProducerID, k.Headers})
+				visit(Record{k.Topic, k.Partition, k.Offset, string(k.Key), k.Value, k.Timestamp, k.ProducerID, k.Headers})
 			}
 			if k.Offset >= end-1 {
 				delete(from, k.Partition)
