@@ -21,21 +21,31 @@ type upgradeSite struct {
 	oldBinary string
 	exchanges int64 // calls of exchangeState so far
 	revision  int64 // of the site config
+
+	camera *publisher   // each of its messages becomes a dead letter
+	denied []*publisher // one for each call of sendDenied, since only the messages of one gateway keep their order
 }
 
 // A site of the previous version is upgraded one gateway at a time while devices publish, with one rollback. In between,
-// each version leads Raft and all partitions, and reads what the other has written. (2 min)
+// each version leads Raft and all partitions, and reads what the other has written. Both versions reject messages
+// and set dead letters aside, which a retry sends after the upgrade. (2 min)
 func TestRollingUpgrade(t *testing.T) {
 	oldBinary, err := rig.BuildCommit(t.Context(), previousCommit) // before t.Parallel: the compiler would starve other sites
 	must(t, err)
 	t.Parallel()
-	s := &upgradeSite{Site: &Site{toml: Stream(3, 2) + rigtest.DownlinkTOML}, oldBinary: oldBinary}
+	acl := newACL(t, "plant/+", "plant/+/value0", "plant/+/value1", topicsOf(camera))
+	toml := acl.toml() + route("plant/+/value", deniedStream, "") + Stream(3, 2) + rigtest.DownlinkTOML
+	s := &upgradeSite{Site: &Site{toml: toml}, oldBinary: oldBinary}
 	s.beforeStart = func() { s.programs.Cistern = oldBinary }
 	startSiteWith(t, 3, s.Site)
 	subscriber := s.Subscribe(t.Context(), "historian", 1, s.Gateways...)
 	f := s.StartFleet(t.Context(), 6, interval, devicesMove, s.Gateways...)
 	a, b, c := s.Gateways[0], s.Gateways[1], s.Gateways[2]
 	newBinary := programs.Cistern
+	limitMessageBytes(t, s.Site, "10000")
+	s.camera = s.newPublisher(t, camera, 20_000)
+	s.sendDenied(t, a)
+	s.sendPicture(t, a)
 
 	s.restart(t, a, newBinary) // an old gateway now leads Raft
 	s.runMixed(t, f, a, c)
@@ -48,6 +58,7 @@ func TestRollingUpgrade(t *testing.T) {
 
 	s.restart(t, c, newBinary)
 	f.awaitEachAcked(t)
+	s.retryKept(t, acl)
 	checkReceived(t, s.Site, f, subscriber)
 	awaitVerified(t, s.Site)
 	finishAndCheck(t, s.Site)
@@ -83,6 +94,9 @@ func (s *upgradeSite) runMixed(t *testing.T, f *Fleet, newer, older *Gateway) {
 		f.awaitEachAcked(t)
 		s.exchangeState(t, newer, older)
 		s.exchangeState(t, older, newer)
+		s.sendDenied(t, newer)
+		s.sendDenied(t, older)
+		s.sendPicture(t, leader)
 		for _, g := range s.Others(leader) {
 			evacuate(t, s.Site, g, "--undo")
 		}
@@ -97,7 +111,7 @@ func (s *upgradeSite) awaitDrainsAll(t *testing.T, g *Gateway) {
 	name := g.Gateway.Name
 	before := awaitView(t, s.Site, func(v *rig.View) bool {
 		for id, p := range v.Partitions {
-			isDrainedElsewhere := id.Stream == stream && p.Drainer != name
+			isDrainedElsewhere := (id.Stream == stream || id.Stream == rejectedStream) && p.Drainer != name
 			if p.Leader != name || isDrainedElsewhere {
 				return false
 			}
@@ -142,4 +156,43 @@ func (s *upgradeSite) exchangeConfig(t *testing.T, from, to *Gateway) {
 	mustRun(t, from, "config", "set", option, "--force")
 	awaitSiteConfig(t, to, s.revision)
 	must(t, s.AwaitInSync(t.Context()))
+}
+
+// deniedStream is for the messages of sendDenied.
+const deniedStream = "late"
+
+// sendDenied publishes messages that the ACL denies.
+func (s *upgradeSite) sendDenied(t *testing.T, g *Gateway) {
+	p := s.newPublisher(t, fmt.Sprint("denied-", len(s.denied)), 0)
+	p.publish(g, 5)
+	s.denied = append(s.denied, p)
+}
+
+// sendPicture publishes a record that is too large for the upstream, and waits until its drainer has set it aside.
+func (s *upgradeSite) sendPicture(t *testing.T, g *Gateway) {
+	s.camera.publish(g, 1)
+	awaitView(t, s.Site, func(v *rig.View) bool {
+		return v.Partitions[metadata.PartitionID{Stream: rejectedStream}].Cursor == s.camera.acked()
+	})
+}
+
+// retryKept expects that the upgraded site has all rejected messages and dead letters, and that a retry sends each once.
+func (s *upgradeSite) retryKept(t *testing.T, acl *aclFile) {
+	want := waiting{letters: s.camera.acked()}
+	for _, p := range s.denied {
+		want.messages += p.acked()
+	}
+	awaitWaiting(t, s.Site, want)
+	acl.allow(t, s.Site, "#")
+	limitMessageBytes(t, s.Site, "100000")
+	retryAll(t, s.Gateways[0])
+	awaitWaiting(t, s.Site, waiting{})
+	awaitUpstreamCount(t, s.Site, deniedStream, want.messages)
+	for _, p := range s.denied {
+		p.expectUpstream(deniedStream)
+	}
+	// The gateways have added their dead letters in the order in which they were upgraded.
+	if r := s.camera.compare(upstreamRecords(t, s.Site, rejectedStream)); r.Lost > 0 || r.Arrived != want.letters {
+		t.Errorf("the dead letters in Kafka: got %+v, want each once", r)
+	}
 }
