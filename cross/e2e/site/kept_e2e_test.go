@@ -327,10 +327,18 @@ func TestFloodOfRejectedMessages(t *testing.T) {
 	}
 
 	before := flood.acked()
-	mustRun(t, b, "drain", "skip", metadata.RejectedStream, "--to", "end", "--yes")
+	out, err := b.Run("drain", "skip", metadata.RejectedStream, "--to", "end", "--yes")
+	must(t, err)
+	var deleted int64
+	_, err = fmt.Sscanf(strings.ReplaceAll(out[strings.LastIndex(out, "deleted"):], ",", ""), "deleted %d", &deleted)
+	must(t, err)
 	await.True(t, func() bool { return flood.acked() > before }, "further PUBACKs for the flood")
 	awaitWithheld()
-	oven.expectNotIn("the queue", tailAll(t, a, "--stream", metadata.RejectedStream))
+	poll(t, func() bool { // the flood may get a few more PUBACKs meanwhile
+		kept := tailAll(t, a, "--stream", metadata.RejectedStream)
+		oven.expectNotIn("the queue", kept)
+		return flood.compare(kept).Lost+oven.acked() == deleted
+	}, "the queue to lack only the %d deleted messages", deleted)
 	stopLamp()
 	lamp.expectUpstream(stream)
 	a.Kill() // or the flood would wait for its last PUBACKs
