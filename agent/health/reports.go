@@ -149,6 +149,8 @@ func (r *Reports) await(ctx context.Context, every time.Duration) bool {
 			select {
 			case <-ctx.Done():
 				return false
+			case <-interval.C: // the limit is only for additional reports
+				return true
 			case <-r.urgent:
 			case <-time.After(time.Until(r.latest[0].Add(time.Minute))):
 			}

@@ -112,6 +112,13 @@ func TestReportIsDue(t *testing.T) {
 		flap()
 		time.AfterFunc(time.Second, r.SendFirst)
 		due(3*time.Hour + time.Minute + time.Second)
+
+		// So are the regular ones.
+		start = time.Now()
+		flap()
+		if !r.await(t.Context(), time.Second) || time.Since(start) != time.Second {
+			t.Errorf("a regular report is due after %s, want 1s", time.Since(start))
+		}
 	})
 }
 
