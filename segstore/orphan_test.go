@@ -75,7 +75,7 @@ func fillForOrphaning(s *Store, round int) error {
 	}
 	for p := range int32(2) {
 		g := s.Log(metadata.PartitionID{Stream: "a", Partition: p})
-		for _, kind := range []string{"drain/", "replica/", "dismissed/", "stream/"} {
+		for _, kind := range []string{"drain/", "kept/", "replica/", "dismissed/", "stream/"} {
 			if err := s.State().PutSync(kind+g.Partition().String(), []byte{byte(round)}); err != nil {
 				return err
 			}

@@ -1,6 +1,10 @@
 package segstore
 
-import "cistern/gossip/metadata"
+import (
+	"slices"
+
+	"cistern/gossip/metadata"
+)
 
 // Usage describes the disk space, in bytes, that the backlog takes once repacked. Packed records are counted
 // at the size of their files. Records still in the journal are estimated from the compression ratio measured
@@ -22,6 +26,8 @@ type growth struct {
 	counted  int64   // value of appended at the last call to Usage
 	sampled  int64   // value of appended at the last sample
 	ratio    float64 // see Log.sampleRatio; 0 before the first sample
+
+	milestones []milestone // oldest first
 }
 
 const (
@@ -42,13 +48,13 @@ func (s *Store) Usage() Usage {
 		if l.siteOnly.Load() || metadata.IsTable(c.Name) {
 			continue
 		}
-		bytes, hasSampled := l.unreleasedBytes(samples < maxUsageSamples)
-		u.BacklogBytes += bytes
-		if hasSampled {
-			samples++
-		}
+		packedBytes, journalBytes := l.backlogBytes()
 		appended := l.get(&l.growth.appended)
 		gr := &l.growth
+		if samples < maxUsageSamples && l.updateRatio(appended, journalBytes) {
+			samples++
+		}
+		u.BacklogBytes += packedBytes + int64(gr.ratio*float64(journalBytes))
 		if gr.ratio > 0 && c.Drains() {
 			s.added += gr.ratio * float64(appended-gr.counted)
 			gr.counted = appended
@@ -58,29 +64,70 @@ func (s *Store) Usage() Usage {
 	return u
 }
 
-// UnreleasedBytes returns the disk space that the records from Released on take once repacked. It is estimated like
-// Usage.BacklogBytes, and may read the log's latest records.
-func (l *Log) UnreleasedBytes() int64 {
-	l.store.usageMu.Lock()
-	defer l.store.usageMu.Unlock()
-	bytes, _ := l.unreleasedBytes(true)
-	return bytes
-}
-
-// unreleasedBytes implements UnreleasedBytes. It measures the compression ratio if that is due and maySample is set.
-// Store.usageMu must be held.
-func (l *Log) unreleasedBytes(maySample bool) (bytes int64, hasSampled bool) {
-	packedBytes, journalBytes := l.backlogBytes()
-	appended := l.get(&l.growth.appended)
+// updateRatio measures the log's compression ratio if that is due, and reports whether it did. Store.usageMu must be held.
+func (l *Log) updateRatio(appended, journalBytes int64) bool {
 	gr := &l.growth
 	stale := appended-gr.sampled > min(gr.sampled, usageSampleInterval)
 	needsFirstSample := gr.ratio == 0 && journalBytes > 0
-	if hasSampled = (stale || needsFirstSample) && maySample; hasSampled {
-		end := l.EndOffset()
-		gr.ratio = l.sampleRatio(offsets{end - usageSampleRecords, end}, blockBytes(l.store.cfg.SegmentBytes), false)
-		gr.sampled = appended
+	if !stale && !needsFirstSample {
+		return false
 	}
-	return packedBytes + int64(gr.ratio*float64(journalBytes)), hasSampled
+	end := l.EndOffset()
+	gr.ratio = l.sampleRatio(offsets{end - usageSampleRecords, end}, blockBytes(l.store.cfg.SegmentBytes), false)
+	gr.sampled = appended
+	return true
+}
+
+// milestone is the size of a log at one call of UnreleasedBytes.
+type milestone struct {
+	end      int64
+	appended int64   // as in growth
+	repacked float64 // what those bytes would take once repacked
+}
+
+const maxMilestones = 512
+
+// UnreleasedBytes returns the disk space that the records from Released on take once repacked. It may read the log's latest
+// records. It is estimated like Usage.BacklogBytes, but more steadily if it is called often while the log grows.
+func (l *Log) UnreleasedBytes() int64 {
+	l.store.usageMu.Lock()
+	defer l.store.usageMu.Unlock()
+	packedBytes, journalBytes := l.backlogBytes()
+	l.mu.Lock()
+	now := milestone{end: l.end, appended: l.growth.appended}
+	first := max(l.start, l.releasedEnd())
+	l.mu.Unlock()
+	l.updateRatio(now.appended, journalBytes)
+	before := l.growth.addMilestone(&now, first)
+	ratio := l.growth.ratio
+	if now.appended > before.appended { // one sample varies too much
+		ratio = (now.repacked - before.repacked) / float64(now.appended-before.appended)
+	}
+	if before.end <= first { // the journal also counts released records, until their segments are freed
+		journalBytes = min(journalBytes, now.appended-before.appended)
+	}
+	return packedBytes + int64(ratio*float64(journalBytes))
+}
+
+// addMilestone completes and adds m. It returns the last milestone at or before the offset first, or else the oldest.
+func (gr *growth) addMilestone(m *milestone, first int64) milestone {
+	all := gr.milestones
+	if len(all) == 0 {
+		all = append(all, *m)
+	}
+	last := all[len(all)-1]
+	m.repacked = last.repacked + gr.ratio*float64(m.appended-last.appended)
+	if *m != last {
+		all = append(all, *m)
+	}
+	for len(all) > 1 && all[1].end <= first {
+		all = all[1:]
+	}
+	if len(all) > maxMilestones {
+		all = slices.Delete(all, 1, 2)
+	}
+	gr.milestones = all
+	return all[0]
 }
 
 // capacity returns Usage.CapacityBytes.

@@ -28,6 +28,7 @@ type Site struct {
 
 	t      testing.TB
 	config table.Config
+	attach Attach       // may be nil
 	flush  atomic.Int64 // see SlowDown
 
 	mu    sync.Mutex
@@ -40,6 +41,7 @@ type Gateway struct {
 	Table    *table.Table
 	Replicas *replica.Manager
 	Store    *segstore.Store
+	Records  *ingest.Accumulator
 	Delays   *vfstest.SlowDisk // of its disk; none at first
 	Faults   *vfstest.Faulty   // likewise
 
@@ -49,8 +51,14 @@ type Gateway struct {
 }
 
 // New returns a site with running gateways. c must set the table's Name and may set MaxBytes, Monotonic and Choose.
-func New(t testing.TB, gateways int, c table.Config) *Site {
-	s := &Site{t: t, config: c, image: metadata.NewImage()}
+func New(t testing.TB, gateways int, c table.Config) *Site { return NewWith(t, gateways, c, nil) }
+
+// Attach opens another part of a gateway each time that starts, and returns the function that runs it.
+type Attach func(*Site, *Gateway) (run func(context.Context) error)
+
+// NewWith is like New, for gateways with another part.
+func NewWith(t testing.TB, gateways int, c table.Config, attach Attach) *Site {
+	s := &Site{t: t, config: c, attach: attach, image: metadata.NewImage()}
 	for i := range gateways {
 		g := &Gateway{Name: fmt.Sprint("g", i+1), disk: vfstest.NewPowerCut()}
 		s.Gateways = append(s.Gateways, g)
@@ -151,10 +159,15 @@ func (s *Site) Start(g *Gateway) {
 	c.Store = g.Store
 	c.Records = records
 	c.Replicas = g.Replicas
+	g.Records = records
 	g.Table = table.New(c)
+	parts := []func(context.Context) error{g.Replicas.Run, f.Run, g.Table.Run}
+	if s.attach != nil {
+		parts = append(parts, s.attach(s, g))
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
-	for _, run := range []func(context.Context) error{g.Replicas.Run, f.Run, g.Table.Run} {
+	for _, run := range parts {
 		running.Go(func() { must(run(ctx)) })
 	}
 	store := g.Store
