@@ -169,12 +169,10 @@ func (c *conn) deferAck(d *destination, seq uint64, err error) {
 // client that the site depends on therefore stays connected until there is space again. That is any client
 // that subscribes, has a will, or publishes at QoS 0 or to a local stream. shouldResend runs on a timer.
 func (c *conn) shouldResend(p metadata.PartitionID, cause error) bool {
-	if p == nowhere { // a resend would fail too, and the client may be stuck in silence
+	// A resend of a message that can't be kept would fail too. The client can go on with its other topics, or is stuck in silence.
+	if _, lacksSpace := cause.(*noSpaceToKeep); lacksSpace || p == nowhere {
 		c.s.problems.prolong(problem.MessagesRejected, c.client, c.user, c.address())
-		return false
-	}
-	if _, ok := cause.(*noSpaceToKeep); ok { // staying connected, it can go on with its other topics
-		return c.hasOutdatedRejection() || c.canKeep()
+		return lacksSpace && (c.hasOutdatedRejection() || c.canKeep())
 	}
 	if !c.usedLocally.Load() || !errors.Is(cause, ingest.ErrFull) {
 		return true

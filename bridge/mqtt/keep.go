@@ -5,18 +5,16 @@ import (
 	"context"
 	"errors"
 
-	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/record"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
-	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 )
 
 // A rejected message is kept whole in KeptPartition, where it is committed like any other record. It waits there until an
-// operator deletes it, or has it judged again (Readmit); package agent/kept does that.
+// operator deletes it, or has it judged again (judge.go); package agent/kept does that.
 
 // KeptPartition is where rejected messages are stored.
 var KeptPartition = metadata.PartitionID{Stream: metadata.KeptMessagesStream}
@@ -24,7 +22,7 @@ var KeptPartition = metadata.PartitionID{Stream: metadata.KeptMessagesStream}
 var (
 	keptRoute = &route{Route: record.Route{Stream: KeptPartition.Stream, Acks: metadata.AcksAll}}
 	// nowhere is the partition under which a message is deferred that can't even be kept.
-	nowhere = metadata.PartitionID{}
+	nowhere = metadata.PartitionID{Partition: -1}
 )
 
 // keepOrWithhold keeps a QoS 1 or 2 message, which is acknowledged once it is committed. If that fails, the message gets no
@@ -131,52 +129,4 @@ func (k *keptCompletion) Complete(seq uint64, offset int64, err error) (flush bo
 		return k.conn.Complete(seq, offset, err)
 	}
 	return k.complete(seq, k.reason)
-}
-
-var errTruncated = errors.New("only its first bytes were kept")
-
-// Readmit judges a kept message as if its publisher had sent it now. It returns the partition and the record that the message
-// becomes, which aliases kept. If the message is still rejected, it returns the reason too, and the partition is invalid.
-//
-// It does not check whether the record is too large for the partition.
-func (s *Server) Readmit(kept *batch.Record, retryID string) (metadata.PartitionID, batch.Record, error) {
-	client := record.ClientOf(kept)
-	topic, err := s.checkKept(kept, client)
-	opts := record.Options{Key: kept.Key}
-	if topic == "" {
-		return nowhere, record.Admitted(kept, &opts, retryID), err
-	}
-	router := s.config.Routes.Router()
-	d := new(router.resolve(topic, client))
-	if d.route == nil {
-		return nowhere, record.Admitted(kept, &opts, retryID), cmp.Or(err, d.rejection())
-	}
-	if !d.route.AddsClient {
-		client = ""
-	}
-	opts = router.recordOptions(d, client, record.UserOf(kept))
-	return d.partition, record.Admitted(kept, &opts, retryID), err
-}
-
-// checkKept returns the local topic of a kept message, or "" if it has none, and an error unless its publisher may send it.
-func (s *Server) checkKept(kept *batch.Record, client string) (topic string, err error) {
-	topic = string(kept.Key)
-	rejection := record.RejectionOf(kept)
-	permissions := s.permissionsOf(session.Owner{User: rejection.ACLUser, ACL: rejection.ACL}, client)
-	user := record.UserOf(kept)
-	switch bridge := record.BridgeOf(kept); {
-	case !record.IsTopic(topic):
-		return "", errors.New("its topic is invalid")
-	case record.IsTruncated(kept):
-		return topic, errTruncated
-	case bridge != "":
-		return s.config.Bridges.LocalTopic(bridge, kept)
-	case s.limits.PayloadBytes > 0 && len(kept.Value) > s.limits.PayloadBytes:
-		return topic, errors.New(errPayloadTooLarge.Detail)
-	case user != "" && s.config.Accounts != nil && s.config.Accounts.Account(user).Removed:
-		return topic, auth.ErrUserRemoved
-	case permissions != nil && !permissions.MayPublish(topic):
-		return topic, errDenied
-	}
-	return topic, nil
 }

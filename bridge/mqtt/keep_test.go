@@ -356,8 +356,10 @@ func TestWithheldMessageStaysReported(t *testing.T) {
 		c.expectAckOf(ackTypes[qos], 2)
 		c.publish("plant/secret", qos, 3, payload("denied"))
 		c.expectAckOf(ackTypes[qos], 3)
+		c.publish("elsewhere/x", qos, 4, payload("unrouted"))
+		c.expectAckOf(ackTypes[qos], 4)
 		g.expectValues("mqtt", "small")
-		g.expectValues(KeptPartition.Stream, "denied")
+		g.expectValues(KeptPartition.Stream, "denied", "unrouted")
 
 		c.nc.Close()
 		time.Sleep(problemExpiry + time.Minute)
@@ -447,6 +449,7 @@ func TestNoSpaceToKeep(t *testing.T) {
 			c.publish("plant/secret", qos, 2, payload("2"))
 			c.publish("plant/a", qos, 9, payload("allowed"))
 			c.expectAckOf(ackTypes[qos], 9)
+			time.Sleep(2 * problemExpiry)
 			g.expectProblem(problem.Problem{Kind: problem.MessagesRejected, Client: "heavy", Reason: "... there is no space to keep it", Count: 3})
 			g.connect(packet.V311, "light", asUser("eve")).publishAcked("plant/secret", 1, payload("neighbor"))
 			time.Sleep(30*testResendDelay + testResendDelay/2)
@@ -594,7 +597,7 @@ func TestReadmitJudgesAgain(t *testing.T) {
 				if tc.now == nil {
 					tc.now = func(*setup) {}
 				}
-				p, r, err := start(t, inMemory, withAnyUser, tc.now).Readmit(&kept, "retry-1")
+				p, r, err := start(t, inMemory, withAnyUser, tc.now).NewJudge().Readmit(&kept, "retry-1")
 				switch {
 				case tc.want == "" && (err != nil || p.Stream != metadata.DefaultStream):
 					t.Errorf("got %s, %v; want the message admitted", p, err)
@@ -632,7 +635,7 @@ func TestReadmitFromBridge(t *testing.T) {
 			t.Errorf("the message is kept in %s, want %s", p, KeptPartition)
 		}
 		kept.Headers = slices.Insert(kept.Headers, 0, batch.RecordHeader{Key: record.HeaderBridge, Value: []byte(bridge)})
-		return g.Readmit(&kept, "retry-1")
+		return g.NewJudge().Readmit(&kept, "retry-1")
 	}
 	p, r, err := readmit("cloud", "weather/wind")
 	await.NoError(t, err)
@@ -698,7 +701,7 @@ func TestReadmittedRecord(t *testing.T) {
 
 				kept := g.wantKept(t, 1)[0]
 				kept.Headers = slices.Insert(kept.Headers, 0, batch.RecordHeader{Key: record.HeaderKeptID, Value: []byte("1")})
-				p, got, err := g.Readmit(&kept, "retry-1")
+				p, got, err := g.NewJudge().Readmit(&kept, "retry-1")
 				await.NoError(t, err)
 				if last := got.Headers[len(got.Headers)-1].Key; p.Stream != "mqtt" || last != batch.HeaderClock {
 					t.Errorf("got %s and the last header %s, want mqtt and %s", p, last, batch.HeaderClock)
@@ -724,7 +727,7 @@ func TestReadmittedRecordOmitsUnverifiedName(t *testing.T) {
 		_, r, err := start(t, inMemory, func(c *setup) {
 			c.RouteList = []record.Route{{Filter: "#", Stream: "mqtt", AddsUser: true}}
 			c.ListenerAccess = map[string]auth.Access{"own": userACL{}}
-		}).Readmit(&kept, "retry-1")
+		}).NewJudge().Readmit(&kept, "retry-1")
 		await.NoError(t, err)
 		if diff := cmp.Diff(`adam/x "21.5" [mqtt.topic=adam/x cistern.replayed=retry-1 mqtt.dup=1]`, describe(&r)); diff != "" {
 			t.Errorf("admitted record (-want +got):\n%s", diff)
@@ -749,7 +752,7 @@ func TestReadmittedMessageIsNotPublished(t *testing.T) {
 			access.mend()
 			c.publishAcked("plant/secret", 2, retain, payload("new"))
 
-			p, r, err := g.Readmit(&g.wantKept(t, 1)[0], "retry-1")
+			p, r, err := g.NewJudge().Readmit(&g.wantKept(t, 1)[0], "retry-1")
 			await.NoError(t, err)
 			await.NoError(t, g.store.Append(t.Context(), p, &r, nil, 0))
 			c.publishAcked("plant/a", 3, payload("later"))

@@ -47,7 +47,7 @@ func (c *connection) handle(m *inbound, invalid error) {
 		c.rejected.Warn("the broker has sent a message that no rule lets in", "topic", fmt.Sprintf("%.100s", m.Topic))
 		canAck = c.refuseUnmatched(m, invalid)
 	case invalid != nil:
-		c.withhold(m, invalid)
+		c.withhold(m, invalid, notReadWhole)
 	case c.isOwn(m):
 		c.state.returned.Add(1)
 	case c.isExtraCopy(&m.Publish):
@@ -178,10 +178,7 @@ func (c *connection) append(p metadata.PartitionID, topic string, r *batch.Recor
 	}
 	backoff := retry.Backoff{Min: c.timing.minRetry, Max: c.timing.maxRetry}
 	for retry := false; ; retry = true {
-		err := c.reserve(p, r)
-		if err == nil {
-			err = c.appender.AppendFrom(c.ctx, from, p, r, c.window, seq)
-		}
+		err := c.appender.AppendFrom(c.ctx, from, p, r, c.window, seq)
 		switch {
 		case err == nil:
 			if retry {

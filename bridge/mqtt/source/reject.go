@@ -3,6 +3,7 @@ package source
 import (
 	"errors"
 	"fmt"
+	"time"
 
 	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/client"
@@ -11,8 +12,9 @@ import (
 	"cistern/bridge/record"
 	"cistern/bridge/status"
 	"cistern/gossip/base/quota"
-	"cistern/gossip/metadata"
+	"cistern/gossip/base/retry"
 	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
 )
 
 // This file handles the messages that can't become a record in their stream. The broker deletes what is acknowledged, so
@@ -24,9 +26,13 @@ var (
 		auth.MirrorTopic + "` in acl_file to a user with the bridge's name")
 )
 
+// notReadWhole is why an oversized or malformed packet is not kept.
+const notReadWhole = "it can't be read whole"
+
 // Keeper provides the space for rejected messages, like mqtt.Keeper.
 type Keeper interface {
 	Reserve(from quota.Principal, client string, size int) error
+	HasSpace(from quota.Principal, client string) bool
 }
 
 // checkCopy returns an error if a record is marked as a copy without permission. The mark hides a record from the site, so
@@ -56,7 +62,7 @@ func (c *connection) refuseUnmatched(m *inbound, invalid error) (isDone bool) {
 	case c.protocol == client.V5:
 		m.reason = packet.NotAuthorized
 	case invalid != nil:
-		c.withhold(m, invalid)
+		c.withhold(m, invalid, notReadWhole)
 	default:
 		return false
 	}
@@ -72,32 +78,55 @@ func (c *connection) keep(m *inbound, rejectErr error, seq uint64) error {
 	var rec batch.Record
 	partition := c.router.MapRejected(&m.Publish, rejectErr.Error(), &rec)
 	c.addOrigin(&rec, m.Topic)
-	switch err := c.append(partition, string(m.Topic), &rec, m.QoS, seq); {
+	err := c.reserve(&rec)
+	if err == nil {
+		err = c.append(partition, string(m.Topic), &rec, m.QoS, seq)
+	}
+	switch {
 	case err == nil:
 		c.reject(m, rejectErr.Error())
+		return nil
 	case c.ctx.Err() != nil:
 		return err
+	case errors.Is(err, ingest.ErrTooLarge):
+		c.withhold(m, rejectErr, "it is too large to be kept")
 	default:
-		c.withhold(m, rejectErr)
-		return errSkipped
+		c.withhold(m, rejectErr, "there is no space to keep it")
 	}
-	return nil
+	return errSkipped
 }
 
-// reserve reserves the space for a record, if it is a rejected message.
-func (c *connection) reserve(p metadata.PartitionID, r *batch.Record) error {
-	if !metadata.IsKept(p.Stream) || c.config.Keeper == nil {
-		return nil
+var errSpaceToKeep = errors.New("reconnecting, so that the broker resends the rejected messages that could not be kept")
+
+// spaceInterval is how often a connection that has withheld acknowledgments checks for space.
+const spaceInterval = 5 * time.Second
+
+// reserve reserves the space for a rejected message. Once that has failed, it fails for the rest of the connection, to keep them
+// in order. The connection ends when there is space.
+func (c *connection) reserve(r *batch.Record) error {
+	keeper := c.config.Keeper
+	if keeper == nil || c.reserveErr != nil {
+		return c.reserveErr
 	}
-	return c.config.Keeper.Reserve(quota.Principal{User: c.config.Name}, c.config.Name, batch.SingleRecordSize(r))
+	from := quota.Principal{User: c.config.Name}
+	if c.reserveErr = keeper.Reserve(from, c.config.Name, batch.SingleRecordSize(r)); c.reserveErr != nil {
+		go func() {
+			for retry.Sleep(c.ctx, spaceInterval) == nil {
+				if keeper.HasSpace(from, c.config.Name) {
+					c.fail(errSpaceToKeep)
+				}
+			}
+		}()
+	}
+	return c.reserveErr
 }
 
-// withhold leaves a message that can't even be kept with the broker, by not acknowledging it. Later ones still are.
-func (c *connection) withhold(m *inbound, rejectErr error) {
+// withhold leaves a message that can't be kept with the broker, by not acknowledging it. Later ones still are.
+func (c *connection) withhold(m *inbound, rejectErr error, because string) {
 	m.isWithheld = true
 	reason := rejectErr.Error()
 	if m.QoS > 0 {
-		reason += "; it can't be kept, so it gets no acknowledgment and stays with the broker"
+		reason += "; it gets no acknowledgment, because " + because
 	}
 	c.reject(m, reason)
 }

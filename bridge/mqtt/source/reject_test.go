@@ -107,6 +107,9 @@ func (b *bridgeTest) serve() {
 	}
 }
 
+// HasSpace implements Keeper.
+func (b *bridgeTest) HasSpace(quota.Principal, string) bool { return !b.isFull.Load() }
+
 // Reserve implements Keeper.
 func (b *bridgeTest) Reserve(from quota.Principal, name string, _ int) error {
 	if from.User != "cloud" || name != "cloud" {
@@ -157,6 +160,8 @@ func (b *bridgeTest) expectRejected(topic, reason string) {
 	}
 }
 
+const notAcknowledged = "; it gets no acknowledgment, because "
+
 func tooLargeReason(size int) string {
 	return fmt.Sprintf("record of %d bytes: %v", size, ingest.ErrTooLarge)
 }
@@ -197,7 +202,10 @@ func TestFailedCommitOfKeptMessage(t *testing.T) {
 
 // A message that can't be kept stays with the broker. Those around it are acknowledged.
 func TestWithheldMessage(t *testing.T) {
-	for size, reason := range map[int]string{maxKeptValue + 1: tooLargeReason(maxKeptValue + 1), maxPacketSize + 1: errTooLarge.Error()} {
+	for size, reason := range map[int]string{
+		maxKeptValue + 1:  tooLargeReason(maxKeptValue+1) + notAcknowledged + "it is too large to be kept",
+		maxPacketSize + 1: errTooLarge.Error() + notAcknowledged + notReadWhole,
+	} {
 		forTransports(t, fmt.Sprint(size, " bytes"), []byte{1, 2}, func(t *testing.T, b *bridgeTest, qos byte) {
 			b.publish(1, "plant/a", qos, "before")
 			b.publish(2, "plant/picture", qos, string(large(size)))
@@ -208,7 +216,7 @@ func TestWithheldMessage(t *testing.T) {
 			b.expectAcks("1", "3")
 			b.appender.expectStored(t, []string{"before", "after"})
 			b.appender.expectKept(t)
-			b.expectRejected("plant/picture", reason+"; it can't be kept, so it gets no acknowledgment and stays with the broker")
+			b.expectRejected("plant/picture", reason)
 		})
 	}
 }
@@ -242,27 +250,26 @@ func TestUnmatchedMessage(t *testing.T) {
 	}
 }
 
-// Without space, a rejected message gets no acknowledgment until it can be kept. Other messages need none of that space.
+// Without space, a rejected message gets no acknowledgment, and holds up no others. When there is space, the source reconnects so
+// that the broker resends it. Later rejected messages don't overtake it.
 func TestNoSpaceToKeep(t *testing.T) {
 	forTransports(t, "", []byte{1, 2}, func(t *testing.T, b *bridgeTest, qos byte) {
 		b.appender.set(func(a *fakeAppender) { a.manual = false })
 		b.isFull.Store(true)
 		b.publish(1, "plant/a", qos, "before")
 		b.publish(2, "lab/a", qos, "21.5")
-		time.Sleep(10 * time.Minute)
-		b.expectAcks("1")
-		b.appender.expectKept(t)
-		if st := b.Status(); !strings.Contains(st.Waiting, "rejected messages") {
-			t.Errorf("status: got %+v, want the reason for the wait", st)
-		}
+		b.publish(3, "plant/a", qos, "after")
+		time.Sleep(10*time.Minute + time.Second)
+		b.expectAcks("1", "3")
+		b.expectRejected("lab/a", "no route"+notAcknowledged+"there is no space to keep it")
 
 		b.isFull.Store(false)
-		time.Sleep(time.Minute)
-		b.expectAcks("2")
-		b.appender.expectKept(t, keptMessage{"cloud", "lab/a", "21.5", "no route"})
-		b.expectRejected("lab/a", "no route")
-		if st := b.Status(); st.Waiting != "" {
-			t.Errorf("status: got %+v, want no wait", st)
+		b.publish(4, "lab/a", qos, "21.6")
+		b.expectAcks()
+		b.appender.expectKept(t)
+		time.Sleep(spaceInterval + 2*time.Second)
+		if st := b.Status(); st.Connected || !strings.Contains(st.Error, errSpaceToKeep.Error()) {
+			t.Errorf("status: got %+v, want a new connection", st)
 		}
 	})
 }

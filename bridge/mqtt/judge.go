@@ -1,0 +1,95 @@
+package mqtt
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+
+	"cistern/bridge/auth"
+	"cistern/bridge/mqtt/session"
+	"cistern/bridge/record"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
+)
+
+// Judge decides whether kept messages are allowed now. It caches what that takes, so it is for one goroutine and a short time.
+type Judge struct {
+	server      *Server
+	router      *Router
+	permissions map[aclSubject]auth.Permissions
+}
+
+// aclSubject holds all that a client's permissions depend on.
+type aclSubject struct{ acl, user, client string }
+
+// maxCachedPublishers allows for devices that take a new client ID for each message.
+const maxCachedPublishers = 1024
+
+// NewJudge returns a Judge with the current routes.
+func (s *Server) NewJudge() *Judge {
+	return &Judge{server: s, router: s.config.Routes.Router(), permissions: map[aclSubject]auth.Permissions{}}
+}
+
+var errTruncated = fmt.Errorf("%w: only its first bytes were kept", ingest.ErrTooLarge)
+
+// Readmit judges a kept message as if its publisher had sent it now. It returns the partition and the record that the message
+// becomes, which aliases kept. If the message is still rejected, it returns the reason too, and the partition is invalid. The
+// reason wraps ingest.ErrTooLarge if it is the size of this one message.
+//
+// It does not check whether the record is too large for the partition.
+func (j *Judge) Readmit(kept *batch.Record, retryID string) (metadata.PartitionID, batch.Record, error) {
+	client := record.ClientOf(kept)
+	topic, err := j.check(kept, client)
+	opts := record.Options{Key: kept.Key}
+	if topic == "" {
+		return nowhere, record.Admitted(kept, &opts, retryID), err
+	}
+	d := new(j.router.resolve(topic, client))
+	if d.route == nil {
+		return nowhere, record.Admitted(kept, &opts, retryID), cmp.Or(err, d.rejection())
+	}
+	if !d.route.AddsClient {
+		client = ""
+	}
+	opts = j.router.recordOptions(d, client, record.UserOf(kept))
+	return d.partition, record.Admitted(kept, &opts, retryID), err
+}
+
+// checkKept returns the local topic of a kept message, or "" if it has none, and an error unless its publisher may send it.
+func (j *Judge) check(kept *batch.Record, client string) (topic string, err error) {
+	topic = string(kept.Key)
+	s := j.server
+	permissions := j.permissionsOf(kept, client)
+	user := record.UserOf(kept)
+	switch bridge := record.BridgeOf(kept); {
+	case !record.IsTopic(topic):
+		return "", errors.New("its topic is invalid")
+	case record.IsTruncated(kept):
+		return topic, errTruncated
+	case bridge != "":
+		return s.config.Bridges.LocalTopic(bridge, kept)
+	case s.limits.PayloadBytes > 0 && len(kept.Value) > s.limits.PayloadBytes:
+		return topic, fmt.Errorf("%w: %s", ingest.ErrTooLarge, errPayloadTooLarge.Detail)
+	case user != "" && s.config.Accounts != nil && s.config.Accounts.Account(user).Removed:
+		return topic, auth.ErrUserRemoved
+	case permissions != nil && !permissions.MayPublish(topic):
+		return topic, errDenied
+	}
+	return topic, nil
+}
+
+// permissionsOf is like Server.permissionsOf, for the publisher of a kept message.
+func (j *Judge) permissionsOf(kept *batch.Record, client string) auth.Permissions {
+	rejection := record.RejectionOf(kept)
+	key := aclSubject{rejection.ACL, rejection.ACLUser, client}
+	permissions, isCached := j.permissions[key]
+	if !isCached {
+		if len(j.permissions) == maxCachedPublishers {
+			clear(j.permissions)
+		}
+		permissions = j.server.permissionsOf(session.Owner{User: key.user, ACL: key.acl}, client)
+		j.permissions[key] = permissions
+	}
+	return permissions
+}
