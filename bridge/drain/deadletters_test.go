@@ -117,7 +117,7 @@ func TestDeadLetterOfAnotherBranch(t *testing.T) {
 			log := newFakeLog(t, 0, 1)
 			log.epoch = int32(epoch)
 			log.grow(t, 1)
-			b := startDrainWith(t, log, nil, ProducerSession{Epoch: log.epoch}, Config{DLQ: q, NextDeadLetter: q.next})
+			b := startDrainWith(t, log, nil, ProducerSession{Epoch: log.epoch, Seed: 7}, Config{DLQ: q, NextDeadLetter: q.next})
 			d := b.deliver(t, rejectRanges(tc.rejected))
 			if diff := cmp.Diff(tc.want, d.offsets()); diff != "" {
 				t.Errorf("records of epoch %d (-want +got):\n%s", epoch, diff)
@@ -187,4 +187,21 @@ func TestEpochAt(t *testing.T) {
 	if got := EpochAt(newFakeLog(t, 0, 0), 0); got != -1 {
 		t.Errorf("empty log: got %d, want -1", got)
 	}
+}
+
+// Dead letters are looked up for one leader epoch at a time, so a merged batch must end with its epoch.
+func TestDeadLetterInLaterEpoch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log, q := newFakeLog(t, 0, 1), &fakeDLQ{}
+		log.epoch = 1
+		log.grow(t, 1)
+		for _, rejected := range [][]Range{{{From: 14, To: 15}}, nil} {
+			b := startDrainWith(t, log, nil, ProducerSession{Epoch: 1, Seed: 7}, Config{DLQ: q, NextDeadLetter: q.next, Sink: mergingSink(64 << 10)})
+			d := b.deliver(t, rejectRanges(rejected))
+			if diff := cmp.Diff(numbers(0, 20, 14), d.offsets()); diff != "" {
+				t.Errorf("records (-want +got):\n%s", diff)
+			}
+			b.stop()
+		}
+	})
 }

@@ -88,7 +88,9 @@ func (l *repeatingLog) HighWatermark() int64 {
 
 func (l *repeatingLog) EndOffset() int64 { return l.HighWatermark() }
 
-func (l *repeatingLog) EndOffsetForEpoch(epoch int32) (int32, int64) { return epoch, l.EndOffset() }
+func (l *repeatingLog) EndOffsetForEpoch(epoch int32) (int32, int64) {
+	return min(epoch, 0), l.EndOffset()
+}
 
 func (l *repeatingLog) Watch() (<-chan struct{}, func()) { return l.changed, func() {} }
 
