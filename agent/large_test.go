@@ -41,7 +41,7 @@ func (o *observer) expect(want string) {
 }
 
 // A large message reaches subscribers at every QoS and is still retained after a restart. A stream that
-// drains rejects it with a hint.
+// drains rejects it with a hint, and it is kept.
 func TestLargeMessages(t *testing.T) {
 	t.Parallel()
 	a := newAgent(t, localStream)
@@ -56,8 +56,8 @@ func TestLargeMessages(t *testing.T) {
 	if p := a.Status().MQTT.Problems; len(p) != 1 || !strings.Contains(p[0].Reason, "route the topic to a stream with drain = false") {
 		t.Errorf("got problems %+v, want the hint for a large message in a stream that drains", p)
 	}
-	if log := a.store.Log(rejectedPartition); log.EndOffset() != 1 || log.Bytes() > 10_000 {
-		t.Errorf("%d rejected messages take %d bytes, want the first part of one", log.EndOffset(), log.Bytes())
+	if log := a.store.Log(mqtt.KeptPartition); log.EndOffset() != 1 || log.Bytes() < int64(len(picture)) {
+		t.Errorf("%d rejected messages take %d bytes, want the whole of one", log.EndOffset(), log.Bytes())
 	}
 	camera.client.Disconnect(0)
 	stop()

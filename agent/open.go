@@ -226,7 +226,7 @@ func (a *Agent) openRollouts() error {
 }
 
 func (a *Agent) tailSource() *tail.Source {
-	return &tail.Source{Store: a.store, Image: a.site.SharedImage, Log: a.site.OpenLog, DLQ: a.kept.Letters.Tail, KeptFrom: a.kept.Start, Interest: a.interest}
+	return &tail.Source{Store: a.store, Image: a.site.SharedImage, Log: a.site.OpenLog, DLQ: a.kept.TailLetters, KeptFrom: a.kept.Start, Interest: a.interest}
 }
 
 // Pending commands may pin up to 1/pinDivisor of the store, capped at maxPinBytes.

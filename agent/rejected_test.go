@@ -1,35 +1,23 @@
 package agent
 
 import (
-	"context"
-	"math/rand/v2"
 	"slices"
 	"testing"
 
 	"cistern/agent/api"
-	"cistern/agent/streams"
+	"cistern/bridge/mqtt"
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
-	"cistern/segstore/ingest"
-	"cistern/segstore/ingest/ingesttest"
 )
-
-var rejectedPartition = metadata.PartitionID{Stream: metadata.RejectedStream}
-
-type withoutSender struct{ *streams.Rejected }
-
-func (w withoutSender) Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
-	return w.AppendFrom(ctx, ingest.Sender{}, p, r, c, seq)
-}
 
 // reject appends a message to the stream of rejected messages.
 func (a *Agent) reject(t *testing.T, topic string, value []byte) {
 	t.Helper()
 	r := batch.Record{Key: []byte(topic), Value: value, Headers: []batch.RecordHeader{{Key: "cistern.rejected", Value: []byte("why")}, {Key: "mqtt.client", Value: []byte("press-7")}}}
-	if err := ingesttest.Append(t.Context(), withoutSender{a.servers.Rejected}, rejectedPartition, r); err != nil {
-		t.Fatal(err)
-	}
+	await.NoError(t, a.kept.Messages.Reserve(quota.Principal{}, "press-7", len(value)))
+	await.NoError(t, a.ingest.Commit(t.Context(), mqtt.KeptPartition, &r))
 }
 
 // TestRejectedMessages checks that a tail includes rejected messages only if it names their
@@ -54,32 +42,7 @@ func TestRejectedMessages(t *testing.T) {
 		}
 	}
 	d := a.Status()
-	if n := a.servers.Rejected.Count(); n != 3 || d.BacklogTotal().Records != 1 || len(d.Streams) != 1 {
+	if n := d.MQTT.RejectedStored; n != 3 || d.BacklogTotal().Records != 1 || len(d.Streams) != 1 {
 		t.Errorf("got %d rejected messages and a backlog of %+v in %d streams, want 3 and 1 record in 1 stream", n, d.BacklogTotal(), len(d.Streams))
-	}
-}
-
-// TestRejectedMessagesAreBounded checks that the stream of rejected messages stays small while other records
-// are not being drained.
-func TestRejectedMessagesAreBounded(t *testing.T) {
-	a := open(t, "[internal]\nsegment_bytes = '2MiB'\n")
-	a.publish(t, 0, "a/x", "not drained")
-	ctx, stop := context.WithCancel(t.Context())
-	ended := make(chan error, 1)
-	go func() { ended <- a.store.Run(ctx) }()
-	value := make([]byte, 256<<10)
-	rng := rand.NewChaCha8([32]byte{})
-	for range 20 {
-		rng.Read(value)
-		a.reject(t, "a/+", value)
-	}
-	log := a.store.Log(rejectedPartition)
-	await.True(t, func() bool { return log.Bytes() <= streams.RejectedBytes+2<<20 }, "the oldest rejected messages to be deleted")
-	if got := tailed(t, a, api.TailQuery{Filter: "#", Beginning: true}); len(got) != 1 {
-		t.Errorf("other records: got %q, want 1", got)
-	}
-	stop()
-	if err := <-ended; err != nil {
-		t.Error(err)
 	}
 }

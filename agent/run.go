@@ -167,7 +167,7 @@ func (a *Agent) serveClients(ctx context.Context, parts *part.Supervisor) error 
 	parts.Start(part.Commands, func(ctx context.Context) error { return a.downlink.Run(ctx, server) })
 	parts.Start(part.Sessions, a.servers.SessionStore().Run)
 	parts.Start(part.AuditLog, func(ctx context.Context) error { return a.audit.Run(ctx, auditStream) })
-	parts.Start(part.Kept, func(ctx context.Context) error { return a.kept.Run(ctx, a.servers) })
+	parts.Start(part.Kept, func(ctx context.Context) error { return a.kept.Run(ctx, a.servers.NewJudge) })
 	parts.Start(part.Users, a.access.Users.Run)
 	a.servers.ServeMQTT(parts.Start)
 	parts.Start(part.Bridges, a.site.WhileMember(func(ctx context.Context) error { return a.bridges.Run(ctx, server) }))

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -54,7 +55,7 @@ func newDrainRetry() *cobra.Command {
 			writeLine(c.OutOrStdout(), "sending again: %s of %s", human.Plural(r.Records, "record"), r.Partition)
 		}
 		if resp.Rejected != nil {
-			writeLine(c.OutOrStdout(), "%s", rejectedRetryText(resp.Rejected))
+			writeRejectedRetry(c.OutOrStdout(), resp.Rejected)
 		}
 		switch {
 		case len(resp.Failed) > 0:
@@ -69,14 +70,15 @@ func newDrainRetry() *cobra.Command {
 	})
 }
 
-// rejectedRetryText describes how far a retry of rejected messages has come.
-func rejectedRetryText(r *api.RejectedRetry) string {
-	text := "sent " + human.Plural(r.Sent, "rejected message")
-	switch {
-	case r.Running:
-		return text + " so far; the site goes on, and `cistern status` shows how many remain"
-	case r.Left > 0:
-		return text + "\nstill rejected: " + human.Plural(r.Left, "message") + ", such as " + human.Printable(r.Reason)
+// writeRejectedRetry says how far a retry of rejected messages has come.
+func writeRejectedRetry(w io.Writer, r *api.RejectedRetry) {
+	sent := human.Plural(r.Sent, "rejected message")
+	if r.Running {
+		writeLine(w, "sent %s so far; the site goes on, and `cistern status` shows how many remain", sent)
+		return
 	}
-	return text
+	writeLine(w, "sent %s", sent)
+	if r.Left > 0 {
+		writeLine(w, "still rejected: %s, such as %s", human.Plural(r.Left, "message"), human.Printable(r.Reason))
+	}
 }

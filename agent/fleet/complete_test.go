@@ -28,6 +28,7 @@ func TestCompleteUpTo(t *testing.T) {
 		"wrong clock":    {edit: shiftClock(time.Hour), age: -1, note: "the clock of b is wrong"},
 		"unset clock":    {edit: func(r *api.Report) { r.Clock = "unset" }, age: -1, note: "the clock of b is wrong"},
 		"dead letters":   {edit: func(r *api.Report) { r.Delivery.HasDeadLetters = true }, age: -1, note: "b has dead letters"},
+		"rejected":       {edit: func(r *api.Report) { r.Delivery.HasRejected = true }, age: -1, note: "b keeps rejected messages"},
 		"new cluster":    {edit: func(r *api.Report) { r.Delivery.LacksEarlier = true }, age: -1, note: "earlier records went to a previous Kafka cluster"},
 		"third gateway":  {edit: func(r *api.Report) { r.Delivery.Members = 3 }, age: -1, note: "some gateways have not reported yet"},
 		"no time":        {edit: func(r *api.Report) { r.Delivery = api.Delivery{} }, age: -1, note: "b can't tell the age of its backlog"},

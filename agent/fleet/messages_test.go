@@ -283,6 +283,9 @@ var examples = []struct {
 	{"dead letters", standalone, func(s state) {
 		s.DLQ = &api.DLQ{Records: 3, Streams: map[string]int64{"mqtt": 3}, Key: "plant/camera", Reason: "MESSAGE_TOO_LARGE", Problem: eio}
 	}},
+	{"rejected messages", wholeSite, func(s state) {
+		s.Rejected = &api.Rejected{Messages: 20_000, Client: "press-7", Topic: "plant/temp", Reason: "the ACL rules do not allow it to publish to this topic"}
+	}},
 	{"paused", wholeSite, func(s state) { s.p.Paused = true }},
 	{"the daily budget", standalone, func(s state) {
 		s.backlog(9)

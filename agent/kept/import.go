@@ -5,8 +5,11 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"cistern/bridge/record"
+	"cistern/gossip/base/fault"
+	"cistern/gossip/base/human"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -52,6 +55,27 @@ func (q *Queues) Unreplicated() (letters, messages int64) {
 		}
 	}
 	return letters, messages
+}
+
+// importWait is how long an operator's request waits for an import.
+const importWait = 5 * time.Second
+
+// AwaitImports waits a limited time until this gateway has no records to itself. It returns an error if it still has some, so
+// that a command that finds the queues empty does not say that there are none.
+func (q *Queues) AwaitImports(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, q.cfg.Table.Timeout(importWait))
+	defer cancel()
+	for {
+		letters, messages := q.Unreplicated()
+		switch problem := q.old.problem(); {
+		case problem != "":
+			return fault.Conflict.Errorf("the dead letters of an earlier version can't be read: %s", problem)
+		case letters+messages == 0:
+			return nil
+		case retry.Sleep(ctx, 50*time.Millisecond) != nil:
+			return fault.Unavailable.Errorf("this gateway has yet to replicate %s; see `cistern status`", human.Plural(letters+messages, "kept record"))
+		}
+	}
 }
 
 // runImports imports whatever turns up, until ctx is canceled.

@@ -92,13 +92,13 @@ const checkInterval = 5 * time.Second
 
 // Run carries out the operator's requests, and frees the space of records that no longer wait, until ctx is canceled. The site
 // must have formed. It always returns nil.
-func (q *Queues) Run(ctx context.Context, judge Judge) error {
+func (q *Queues) Run(ctx context.Context, newJudge func() (Judge, error)) error {
 	var running sync.WaitGroup
 	defer running.Wait()
 	running.Go(func() {
 		_ = q.Messages.quota.Run(ctx, func(context.Context, int64) int64 { return q.Messages.measure() })
 	})
-	running.Go(func() { q.Messages.runRequests(ctx, judge) })
+	running.Go(func() { q.Messages.runRequests(ctx, newJudge) })
 	running.Go(func() { q.runImports(ctx) })
 	running.Go(func() {
 		for range q.cfg.Table.Changes(ctx) {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/fnv"
 	"slices"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
 	"cistern/segstore/logreader"
 	"cistern/segstore/replica"
 	"cistern/segstore/table"
@@ -28,7 +30,7 @@ import (
 // After a failure, the next leader repeats the stored step. It builds the same batches with the same sequence numbers, even if
 // the ACL has changed since, so each partition stores them once.
 
-// Judge decides whether a rejected message is allowed now. It is implemented by mqtt.Server, where the method is documented.
+// Judge decides whether a rejected message is allowed now. It is implemented by mqtt.Judge, where the method is documented.
 type Judge interface {
 	Readmit(kept *batch.Record, retryID string) (metadata.PartitionID, batch.Record, error)
 }
@@ -43,7 +45,7 @@ type progress struct {
 	Request string `msgpack:"request"`
 	Sent    int64  `msgpack:"sent,omitempty"`
 	Left    int64  `msgpack:"left,omitempty"`
-	Reason  string `msgpack:"reason,omitempty"` // why the last of those is left
+	Reason  string `msgpack:"reason,omitempty"` // why the first of those is left
 }
 
 // retryState is a retry that has begun.
@@ -52,7 +54,8 @@ type retryState struct {
 	End     [2]position `msgpack:"end"` // by partition
 	Step    *step       `msgpack:"step,omitempty"`
 
-	Producer int64 `msgpack:"producer"`
+	Producer int64    `msgpack:"producer"`
+	Held     []uint32 `msgpack:"held,omitempty"` // sorted; see checkOrder
 }
 
 // step says where the messages at the offsets From to To-1 of a partition go.
@@ -71,7 +74,7 @@ const dropped = 255
 const (
 	maxStepMessages = 8192
 	maxStepBytes    = metadata.MaxBatchBytes / 2
-	maxStepTargets  = 64
+	maxStepTargets  = 32
 )
 
 const progressKey = "rejected/progress"
@@ -85,11 +88,11 @@ func (m *Messages) loadProgress() progress {
 const retryDelay = time.Second
 
 // runRequests carries out the requests whenever this gateway leads the table, until ctx is canceled.
-func (m *Messages) runRequests(ctx context.Context, judge Judge) {
+func (m *Messages) runRequests(ctx context.Context, newJudge func() (Judge, error)) {
 	leadChanged, unwatch := m.cfg.Table.WatchLead()
 	defer unwatch()
 	for ctx.Err() == nil {
-		hasAdvanced, err := m.advance(ctx, judge)
+		hasAdvanced, err := m.advance(ctx, newJudge)
 		var again <-chan time.Time
 		if err != nil && ctx.Err() == nil {
 			again = time.After(retryDelay)
@@ -112,7 +115,7 @@ func (m *Messages) runRequests(ctx context.Context, judge Judge) {
 }
 
 // advance does the next piece of work, and reports whether there was any.
-func (m *Messages) advance(ctx context.Context, judge Judge) (bool, error) {
+func (m *Messages) advance(ctx context.Context, newJudge func() (Judge, error)) (bool, error) {
 	epoch, leads := m.cfg.Table.Lead()
 	if !leads {
 		return false, nil
@@ -120,16 +123,20 @@ func (m *Messages) advance(ctx context.Context, judge Judge) (bool, error) {
 	if err := m.cfg.Table.AwaitEnd(ctx); err != nil { // a previous leader, or a write that seemed to fail, may have stored a plan
 		return false, err
 	}
-	w := &worker{Messages: m, judge: judge, progress: m.loadProgress()}
+	w := &worker{Messages: m, progress: m.loadProgress()}
 	req := m.loadRequest()
 	isNew := req.ID != w.Request
 	if !isNew && w.Running == nil {
 		return false, nil
 	}
+	isDeletion := isNew && req.Delete
 	err := w.open(ctx)
+	if err == nil && !isDeletion {
+		w.judge, err = newJudge()
+	}
 	switch {
 	case err != nil:
-	case isNew && req.Delete:
+	case isDeletion:
 		w.delete(req)
 	case w.Running == nil:
 		err = w.begin(ctx, req)
@@ -214,7 +221,7 @@ type choice struct {
 func (w *worker) choose(kept *batch.Record) choice {
 	req := &w.Running.Request
 	to, admitted, err := w.judge.Readmit(kept, req.ID)
-	if err == nil {
+	if err = w.Running.checkOrder(kept, err); err == nil {
 		err = w.cfg.Records.CheckSize(to, &admitted)
 	}
 	selection := api.RetryRequest{Stream: req.Stream, Partition: req.Partition}
@@ -224,8 +231,32 @@ func (w *worker) choose(kept *batch.Record) choice {
 	if err == nil {
 		return choice{to, batch.SingleRecordSize(&admitted)}
 	}
-	w.Reason = fmt.Sprintf("%.*q from %.*q: %v", maxNameLength, kept.Key, maxNameLength, senderOf(kept), err)
+	if w.Reason == "" {
+		w.Reason = fmt.Sprintf("%.*q from %.*q: %v", maxNameLength, kept.Key, maxNameLength, senderOf(kept), err)
+	}
 	return choice{w.id(passedOver), batch.SingleRecordSize(kept)}
+}
+
+// maxHeld is the number of senders' topics that checkOrder can remember.
+const maxHeld = 4096
+
+var errAllowedTooLate = errors.New("it became allowed during the retry, after earlier ones were left")
+
+// checkOrder keeps a sender's topic in order if the ACL changes during the retry: once one of its messages is left, so are the
+// later ones. It takes and returns the reason to leave a message, or nil. One that is too large says nothing about the others.
+func (r *retryState) checkOrder(kept *batch.Record, reason error) error {
+	hash := fnv.New32a()
+	// The request's ID keeps a collision from recurring in the next retry.
+	hash.Write([]byte(r.Request.ID + "\x00" + senderOf(kept) + "\x00" + record.UserOf(kept) + "\x00"))
+	hash.Write(kept.Key)
+	i, isHeld := slices.BinarySearch(r.Held, hash.Sum32())
+	switch {
+	case isHeld:
+		return cmp.Or(reason, errAllowedTooLate)
+	case reason != nil && !errors.Is(reason, ingest.ErrTooLarge) && len(r.Held) < maxHeld:
+		r.Held = slices.Insert(r.Held, i, hash.Sum32())
+	}
+	return reason
 }
 
 // senderOf returns the client ID or the bridge of a rejected message.

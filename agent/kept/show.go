@@ -1,6 +1,7 @@
 package kept
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -89,12 +90,20 @@ func (l *Letters) read(log *segstore.Log, one *letter) (records []batch.Record, 
 // tailInterval is how often a tail that follows the queue checks for new letters.
 const tailInterval = 500 * time.Millisecond
 
-// Tail emits the records that q selects, with a header that has their partition and the reason. It ignores q.Since, q.Last and
-// q.Limit.
-func (l *Letters) Tail(ctx context.Context, q api.TailQuery, emit tail.Emit) error {
-	if _, err := l.catchUp(ctx, 0); err != nil && !q.Follow {
-		return err
+// TailLetters emits the dead letters that query selects, with a header that has their partition and the reason. It ignores Since,
+// Last and Limit. Without Follow it emits all that it has, and then fails if some may be missing.
+func (q *Queues) TailLetters(ctx context.Context, query api.TailQuery, emit tail.Emit) error {
+	var missing error
+	if !query.Follow {
+		missing = q.AwaitImports(ctx)
+		if _, err := q.Letters.catchUp(ctx, 0); err != nil {
+			missing = err
+		}
 	}
+	return cmp.Or(q.Letters.tail(ctx, query, emit), missing)
+}
+
+func (l *Letters) tail(ctx context.Context, q api.TailQuery, emit tail.Emit) error {
 	next := int64(-1)
 	if q.Beginning {
 		next = 0

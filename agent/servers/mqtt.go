@@ -9,6 +9,7 @@ import (
 	"cistern/agent/access"
 	"cistern/agent/api"
 	"cistern/agent/host/process"
+	"cistern/agent/kept"
 	"cistern/agent/site"
 	"cistern/bridge/auth"
 	"cistern/bridge/mqtt"
@@ -16,7 +17,6 @@ import (
 	"cistern/bridge/mqtt/session"
 	"cistern/gossip/base/fault"
 	"cistern/gossip/metadata"
-	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 	"cistern/segstore/table"
 )
@@ -100,13 +100,13 @@ func (s *Servers) newMQTT() *mqtt.Server {
 	return server
 }
 
-// Readmit implements kept.Judge. Listen must have been called.
-func (s *Servers) Readmit(kept *batch.Record, retryID string) (metadata.PartitionID, batch.Record, error) {
-	p, r, err := s.MQTT().Readmit(kept, retryID)
-	if !s.admitsClients { // its ACL may be outdated
-		err = errors.New(s.config.Gateway.Name + " does not run the site's config")
+// NewJudge returns a judge for rejected messages. It fails on a gateway that admits no clients, whose ACL may be outdated. Listen
+// must have been called.
+func (s *Servers) NewJudge() (kept.Judge, error) {
+	if !s.admitsClients {
+		return nil, errors.New(s.config.Gateway.Name + " does not run the site's config")
 	}
-	return p, r, err
+	return s.MQTT().NewJudge(), nil
 }
 
 // disks implements mqtt.Disks.

@@ -21,6 +21,7 @@ func (u *Upstream) RetryDrain(ctx context.Context, req api.RetryRequest) (respon
 		req.Stream = ""
 		req.Partition = api.AllPartitions
 	}
+	missing := u.cfg.Kept.AwaitImports(ctx)
 	_, unknown := u.selected(req.Stream, req.Partition)
 	if wantsLetters {
 		if response, err = u.retryLetters(ctx, req); err != nil {
@@ -35,10 +36,13 @@ func (u *Upstream) RetryDrain(ctx context.Context, req api.RetryRequest) (respon
 			return response, err
 		}
 	}
-	if wantsLetters && u.Drain == nil && len(response.Done) == 0 && response.Rejected == nil {
+	switch {
+	case len(response.Done) > 0 || response.Rejected != nil:
+		return response, nil
+	case wantsLetters && u.Drain == nil:
 		return response, api.ErrNoUplink
 	}
-	return response, nil
+	return response, missing
 }
 
 // retryLetters resends dead letters. It forwards the request to the gateways that have some to themselves, as 0.10.0 has.
@@ -66,7 +70,20 @@ func (u *Upstream) retryLetters(ctx context.Context, req api.RetryRequest) (resp
 	return response, nil
 }
 
-// skipLetters implements SkipDrain for metadata.DLQStream.
+// skipKept implements SkipDrain for metadata.RejectedStream and metadata.DLQStream.
+func (u *Upstream) skipKept(ctx context.Context, req api.SkipRequest) (api.SkipResponse, error) {
+	missing := u.cfg.Kept.AwaitImports(ctx)
+	skip := u.cfg.Kept.Messages.Skip
+	if req.Stream == metadata.DLQStream {
+		skip = u.skipLetters
+	}
+	response, err := skip(ctx, req)
+	if err == nil && response.Records == 0 {
+		err = missing
+	}
+	return response, err
+}
+
 func (u *Upstream) skipLetters(ctx context.Context, req api.SkipRequest) (api.SkipResponse, error) {
 	response, err := u.cfg.Kept.Letters.Skip(ctx, req)
 	if err != nil || req.DryRun || response.Records == 0 {

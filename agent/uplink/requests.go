@@ -201,11 +201,8 @@ func (u *Upstream) SkipDrain(ctx context.Context, req api.SkipRequest) (api.Skip
 	if req.To < api.SkipToEnd {
 		return api.SkipResponse{}, fault.Invalid.Errorf("no such offset: %d", req.To)
 	}
-	switch req.Stream {
-	case metadata.DLQStream:
-		return u.skipLetters(ctx, req)
-	case metadata.RejectedStream:
-		return u.cfg.Kept.Messages.Skip(ctx, req)
+	if req.Stream == metadata.DLQStream || req.Stream == metadata.RejectedStream {
+		return u.skipKept(ctx, req)
 	}
 	p := metadata.PartitionID{Stream: req.Stream, Partition: req.Partition}
 	if req.Partition < 0 {

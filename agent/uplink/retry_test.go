@@ -49,6 +49,7 @@ type retrySetup struct {
 
 	nextLimit int // size limit from the next start on; 0 if it does not change
 	isOffline atomic.Bool
+	isRunning atomic.Bool // the gateway has started, so its writes are steps
 }
 
 const plantTOML = `
@@ -87,10 +88,13 @@ func newRetrySetup(t *testing.T, failAt int) *retrySetup {
 
 func (r *retrySetup) open(c *config.Config) {
 	r.t.Helper()
-	a := openWith(r.t, c)
+	a := openOn(r.t, c, steppedFS{vfs.OS, func(where string) error {
+		if !r.isRunning.Load() {
+			return nil
+		}
+		return r.step(where)
+	}})
 	a.testDial = r.dial
-	a.dlq.cfg.FS = steppedFS{vfs.OS, r.step} // for a new DLQ: power fails only once
-	a.dlq.cfg.SegmentBytes = 256 << 10       // the directory is copied often
 	r.gateway = a
 }
 
@@ -100,10 +104,14 @@ func (r *retrySetup) start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var group sync.WaitGroup
 	group.Go(func() { a.Drain.Run(ctx) })
-	group.Go(func() { a.retryDeadLettered(ctx) })
+	group.Go(func() { a.retries.run(ctx) })
+	group.Go(func() { a.table.Run(ctx) })
+	group.Go(func() { a.cfg.Kept.Run(ctx, nil) })
+	r.isRunning.Store(true)
 	r.stop = func() {
 		cancel()
 		group.Wait()
+		r.isRunning.Store(false)
 		a.close()
 	}
 	r.t.Cleanup(func() { r.stop() })
@@ -125,7 +133,7 @@ func (r *retrySetup) step(where string) error {
 	}
 	r.where = where
 	err := fs.ErrNotExist
-	for errors.Is(err, fs.ErrNotExist) { // the DLQ may rename a spare segment meanwhile
+	for errors.Is(err, fs.ErrNotExist) { // the store may rename a spare segment meanwhile
 		r.data = r.t.TempDir()
 		err = os.CopyFS(r.data, os.DirFS(r.gateway.config.Gateway.Data))
 	}
@@ -164,7 +172,7 @@ func (r *retrySetup) waitUntil(condition string, isTrue func() bool) {
 	deadline := time.Now().Add(time.Hour)
 	for r.restart() || !isTrue() {
 		if time.Now().After(deadline) {
-			r.t.Fatalf("power failed %q; timeout while waiting until %s: %+v %+v", r.where, condition, r.gateway.dlq.status(nil), r.gateway.Drain.Status().Partitions)
+			r.t.Fatalf("power failed %q; timeout while waiting until %s: %+v %+v", r.where, condition, r.gateway.status().DLQ, r.gateway.Drain.Status().Partitions)
 		}
 		time.Sleep(time.Second)
 	}
@@ -228,11 +236,11 @@ type steppedFile struct {
 }
 
 func (f steppedFile) WriteAt(b []byte, at int64) (int, error) {
-	if err := f.step("before a write to the DLQ"); err != nil {
+	if err := f.step("before a write"); err != nil {
 		return 0, err
 	}
 	n, err := f.File.WriteAt(b, at)
-	return n, errors.Join(err, f.step("after a write to the DLQ"))
+	return n, errors.Join(err, f.step("after a write"))
 }
 
 // limit sets the topic's size limit for batches.
@@ -348,7 +356,7 @@ func (r *retrySetup) retry(rejected int64) {
 		return err == nil
 	})
 	r.waitUntil(fmt.Sprintf("%d records are rejected again", rejected), func() bool {
-		s := r.gateway.dlq.status(nil)
+		s := r.gateway.status().DLQ
 		return (s == nil && rejected == 0) || (s != nil && s.Records == rejected && len(s.Retries) == 0)
 	})
 }
@@ -368,7 +376,7 @@ func TestSkipEndsRetry(t *testing.T) {
 			}
 			reject := func(size int) {
 				a.append(t, id, batch.Record{Key: []byte("device"), Value: noise(size), Timestamp: time.Now().UnixMilli(), Headers: []batch.RecordHeader{{Key: "n"}}})
-				p.waitUntil("a record is dead-lettered", func() bool { return a.dlq.partitions()[id] == 1 })
+				p.waitUntil("a record is dead-lettered", func() bool { return a.status().DLQ != nil })
 			}
 			p.limit(500)
 			p.start()
@@ -378,13 +386,14 @@ func TestSkipEndsRetry(t *testing.T) {
 				t.Fatal(err)
 			}
 			time.Sleep(time.Minute)
-			key := drain.StateKey(a.dlq.retryLog(a.dlq.retryingSets()[0]).id)
+			key := drain.StateKey(a.cfg.Kept.Letters.Retries()[0].Partition())
 			for _, try := range []bool{true, false} {
 				if got, err := a.SkipDrain(t.Context(), api.SkipRequest{Stream: metadata.DLQStream, To: 1, DryRun: try}); got.Records != 1 || err != nil {
 					t.Fatalf("paused %v, dry run %v: got %d deleted records, %v; want 1", paused, try, got.Records, err)
 				}
 			}
-			if s := a.dlq.status(nil); s != nil || a.store.State().Get(key) != nil {
+			synctest.Wait()
+			if s := a.status().DLQ; s != nil || a.retries.Get(key) != nil {
 				t.Errorf("paused %v: got the status %+v, or a cursor; want neither", paused, s)
 			}
 			halt(false)

@@ -106,7 +106,8 @@ func TestAdoptedStreamWithoutHighWatermark(t *testing.T) {
 		synctest.Wait()
 
 		var d api.Document
-		newUpstream(Config{File: &config.Config{}, Store: store, Site: siteWithImage{image: image}, Replicas: replicas, Logger: sinktest.Logger()}).Describe(&d)
+		u := newUpstream(Config{File: &config.Config{}, Store: store, Site: siteWithImage{image: image}, Replicas: replicas, Logger: sinktest.Logger()})
+		d.Uplink, d.Streams = u.uplinkStatus(time.Now())
 		if len(d.Streams) != 1 || d.Streams[0].Partitions[0].HighWatermark != 0 {
 			t.Errorf("got streams %+v, want the adopted one, with its record above the high watermark", d.Streams)
 		}
@@ -175,7 +176,8 @@ func TestBacklogIncludesMaybeAcked(t *testing.T) {
 				}
 
 				var d api.Document
-				newUpstream(Config{File: &config.Config{}, Store: store, Site: siteWithImage{image: image}, Replicas: replicas, Logger: sinktest.Logger()}).Describe(&d)
+				u := newUpstream(Config{File: &config.Config{}, Store: store, Site: siteWithImage{image: image}, Replicas: replicas, Logger: sinktest.Logger()})
+				d.Uplink, d.Streams = u.uplinkStatus(time.Now())
 				if got := d.BacklogTotal().Count(); got != c.want {
 					t.Errorf("got a backlog of %s, want %s: %+v", got, c.want, d.Streams)
 				}

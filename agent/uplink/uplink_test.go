@@ -13,7 +13,9 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
+	"cistern/agent/kept"
 	"cistern/agent/site"
+	"cistern/agent/streams"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
@@ -26,6 +28,7 @@ import (
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 	"cistern/segstore/ingest/ingesttest"
+	"cistern/segstore/table"
 	"cistern/segstore/vfs"
 )
 
@@ -33,6 +36,7 @@ import (
 type gateway struct {
 	*Upstream
 	records *ingest.Accumulator
+	table   *table.Table // of the kept records
 	close   func()
 }
 
@@ -79,9 +83,11 @@ var today = time.Now()
 func open(t *testing.T, toml string) *gateway { return openWith(t, newConfig(t, toml)) }
 
 // openWith opens a gateway that is closed when the test ends. Its drain does not run.
-func openWith(t *testing.T, c *config.Config) *gateway {
+func openWith(t *testing.T, c *config.Config) *gateway { return openOn(t, c, vfs.OS) }
+
+func openOn(t *testing.T, c *config.Config, disk vfs.FS) *gateway {
 	t.Helper()
-	journal := segstore.Config{Dir: c.Gateway.Data, MaxBytes: c.Storage.MaxBytes, SegmentBytes: c.Internal.SegmentBytes, FS: vfs.OS, Logger: sinktest.Logger(),
+	journal := segstore.Config{Dir: c.Gateway.Data, MaxBytes: c.Storage.MaxBytes, SegmentBytes: c.Internal.SegmentBytes, FS: disk, Logger: sinktest.Logger(),
 		Clock: segstore.Clock{Sleep: func(time.Duration) {}}} // a store sleeps while holding a lock, which stalls virtual time
 	store, err := segstore.Open(journal)
 	if err != nil {
@@ -91,15 +97,18 @@ func openWith(t *testing.T, c *config.Config) *gateway {
 	if err != nil {
 		t.Fatal(err)
 	}
-	g := &gateway{records: ingest.New(ingest.Config{Store: store}), Upstream: newUpstream(Config{
-		File: c, Store: store, Journal: journal, Credentials: new(certs.CredentialSet), Logger: journal.Logger,
+	records := ingest.New(ingest.Config{Store: store})
+	keptTable := (&streams.Tables{Store: store, Site: s, Records: records}).Open(kept.TableConfig())
+	queues := kept.Open(kept.Config{Store: store, Journal: journal, Site: s, Replicas: s.Replicas, Records: records, Table: keptTable, Logger: journal.Logger})
+	g := &gateway{records: records, table: keptTable, Upstream: newUpstream(Config{
+		File: c, Store: store, Kept: queues, Credentials: new(certs.CredentialSet), Logger: journal.Logger,
 		Site: s, Replicas: s.Replicas, Quorum: s.Quorum, Time: noHistory{}, Retained: noHistory{},
 		Now: func() time.Time { return today },
 	})}
 	g.close = sync.OnceFunc(func() {
 		g.records.Close()
 		g.SaveCounts()
-		if err := errors.Join(store.Close(), g.Close()); err != nil && !errors.Is(err, errPower) {
+		if err := errors.Join(store.Close(), queues.Close()); err != nil && !errors.Is(err, errPower) {
 			t.Error(err)
 		}
 	})

@@ -63,7 +63,15 @@ func TestDurability(t *testing.T) {
 			orphan(d, p, "c")
 			p.Leader, p.ISR = "", nil
 		}, api.Durability{MaybeLost: api.Bound{Records: 100}}},
-		"dead-lettered here": {func(d *api.Document, _ *api.Partition) { d.DLQ = &api.DLQ{Records: 5} }, api.Durability{FewCopies: 5, OneCopy: 5}},
+		"kept records that are not replicated yet": {func(d *api.Document, _ *api.Partition) {
+			d.DLQ = &api.DLQ{Records: 5, Unreplicated: 3}
+			d.Rejected = &api.Rejected{Messages: 7, Unreplicated: 1}
+		}, api.Durability{FewCopies: 4, OneCopy: 4}},
+		"rejected messages, and two dead": {func(d *api.Document, _ *api.Partition) {
+			kill(d, "b", "c")
+			d.Streams[0].Name, d.Streams[0].SiteOnly = metadata.KeptMessagesStream, true
+			d.Rejected = &api.Rejected{Messages: 7}
+		}, api.Durability{FewCopies: 7, OneCopy: 7}},
 		"dead-lettered on a dead gateway": {func(d *api.Document, _ *api.Partition) {
 			kill(d, "c")
 			d.Site.Member("c").Unreplicated = 5

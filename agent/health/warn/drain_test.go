@@ -258,7 +258,7 @@ func TestDLQDetail(t *testing.T) {
 	detail(where + `, 3,600 for MESSAGE_TOO_LARGE, 1 for INVALID_RECORD; the latest, of "plant/line-1", was rejected with: too large` +
 		"; resending: 20 records of mqtt/3, 1 record of mqtt/4 (stopped: no permission)")
 	d.DLQ = &api.DLQ{Problem: "no permission"}
-	detail("The dead-letter queue can't be opened: no permission")
+	detail("The dead letters of an earlier version can't be read: no permission")
 	d.DLQ = nil
 	detail("")
 	d.Site = &api.Site{Members: []api.Member{{Name: "gateway-1", Self: true, State: api.MemberAlive, Meta: api.Meta{HasDeadLetters: true}},

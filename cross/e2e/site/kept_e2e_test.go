@@ -332,7 +332,7 @@ func TestFloodOfRejectedMessages(t *testing.T) {
 	var deleted int64
 	_, err = fmt.Sscanf(strings.ReplaceAll(out[strings.LastIndex(out, "deleted"):], ",", ""), "deleted %d", &deleted)
 	must(t, err)
-	await.True(t, func() bool { return flood.acked() > before }, "further PUBACKs for the flood")
+	await.True(t, func() bool { return flood.acked() > before+deleted/2 }, "PUBACKs for the space that was freed")
 	awaitWithheld()
 	poll(t, func() bool { // the flood may get a few more PUBACKs meanwhile
 		kept := tailAll(t, a, "--stream", metadata.RejectedStream)
