@@ -436,7 +436,7 @@ components:
           format: date-time
           type: string
         problem:
-          description: why the dead-letter queue can't be opened
+          description: why the dead letters of an earlier version can't be read
           type: string
         reason:
           description: why the newest record was rejected
@@ -462,6 +462,10 @@ components:
           description: number of records by stream
           nullable: true
           type: object
+        unreplicated:
+          description: the records that only this gateway has so far; they are in no other field but `records`
+          format: int64
+          type: integer
       required:
         - records
         - streams
@@ -482,6 +486,9 @@ components:
           format: date-time
           type: string
         has_dead_letters:
+          type: boolean
+        has_rejected:
+          description: the site keeps messages that may still be sent
           type: boolean
         lacks_earlier:
           description: '`lacks_earlier` means that the cluster was replaced unexpectedly, and lacks records; see status.LeftBehind.'
@@ -732,6 +739,10 @@ components:
           description: records that may have arrived twice, or after newer ones
         process:
           $ref: '#/components/schemas/Process'
+        rejected:
+          allOf:
+            - $ref: '#/components/schemas/Rejected'
+          description: null if the site keeps no rejected messages
         site:
           allOf:
             - $ref: '#/components/schemas/Site'
@@ -1048,7 +1059,7 @@ components:
           description: from devices and bridges, in the last 30 seconds
           type: number
         rejected_stored:
-          description: messages in this gateway's stream cistern.rejected
+          description: messages in the stream cistern.rejected
           format: int64
           type: integer
       required:
@@ -1091,7 +1102,7 @@ components:
           format: int64
           type: integer
         has_dead_letters:
-          description: its dead-letter queue holds records that the upstream rejected
+          description: it has dead letters that the site has not replicated
           type: boolean
         id:
           format: int32
@@ -1293,7 +1304,7 @@ components:
           format: int64
           type: integer
         records_in_dlq:
-          description: currently in this gateway's dead-letter queue
+          description: currently in the dead-letter queue
           format: int64
           type: integer
         records_lost:
@@ -1571,6 +1582,66 @@ components:
         - received
         - drained
         - drained_bytes
+      type: object
+    Rejected:
+      description: Rejected describes the rejected messages that the site keeps for an operator.
+      properties:
+        bytes:
+          description: on disk
+          format: int64
+          type: integer
+        client_id:
+          description: or the name of its bridge
+          type: string
+        max_bytes:
+          format: int64
+          type: integer
+        messages:
+          format: int64
+          type: integer
+        problem:
+          description: why that has to wait
+          type: string
+        reason:
+          type: string
+        retrying:
+          description: the site is sending or deleting them
+          type: boolean
+        topic:
+          type: string
+        unreplicated:
+          description: those of them that only this gateway has so far
+          format: int64
+          type: integer
+      required:
+        - messages
+        - bytes
+        - max_bytes
+        - client_id
+        - topic
+        - reason
+      type: object
+    RejectedRetry:
+      description: RejectedRetry is the result of a retry of rejected messages.
+      properties:
+        left:
+          description: still rejected
+          format: int64
+          type: integer
+        reason:
+          description: the topic, sender and reason of one of those
+          type: string
+        running:
+          description: it goes on, so the numbers are not final
+          type: boolean
+        sent:
+          description: stored in their streams
+          format: int64
+          type: integer
+      required:
+        - running
+        - sent
+        - left
       type: object
     Rejection:
       description: Rejection counts the records that the upstream rejected for one reason.
@@ -1912,17 +1983,17 @@ components:
         - state
       type: object
     RetryRequest:
-      description: RetryRequest resends the dead-lettered records of partitions.
+      description: RetryRequest resends the dead-lettered records and the rejected messages that belong to partitions.
       properties:
         local:
-          description: only this gateway's dead letters; otherwise it also asks the other gateways in the site
+          description: only dead letters, and without asking the gateways that have some to themselves
           type: boolean
         partition:
           description: or `-1` for all of them
           format: int32
           type: integer
         stream:
-          description: '"": every stream'
+          description: '"": every stream; cistern.dlq or cistern.rejected: all of that kind'
           type: string
       type: object
     RetryResponse:
@@ -1937,6 +2008,10 @@ components:
           items:
             type: string
           type: array
+        rejected:
+          allOf:
+            - $ref: '#/components/schemas/RejectedRetry'
+          description: null if the site keeps no rejected messages
       required:
         - done
         - failed
@@ -2360,7 +2435,7 @@ components:
           format: int64
           type: integer
         records_in_dlq:
-          description: currently in this gateway's dead-letter queue
+          description: currently in the dead-letter queue
           format: int64
           type: integer
         records_lost:
@@ -5485,7 +5560,7 @@ paths:
   /api/v1/drain/retry:
     post:
       description: |-
-        Sends dead-lettered records upstream again.
+        Sends dead-lettered records upstream again, and the rejected messages that are allowed now.
 
         Served on `socket`, `site-port`.
       operationId: RetryDrain
@@ -5513,7 +5588,7 @@ paths:
           $ref: '#/components/responses/InternalServerError'
         "503":
           $ref: '#/components/responses/ServiceUnavailable'
-      summary: Sends dead-lettered records upstream again.
+      summary: Sends dead-lettered records upstream again, and the rejected messages that are allowed now.
       tags:
         - drain
       x-listeners:
