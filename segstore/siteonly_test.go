@@ -19,7 +19,7 @@ func TestSiteOnlyRecordsAreFreed(t *testing.T) {
 	}{
 		"site-only":           {"s", func(f *fullStore) {}, false},
 		"site-only later":     {"s", func(f *fullStore) { f.fill(); f.alter(setSiteOnly); f.reopenLanes() }, false},
-		"rejected messages":   {metadata.RejectedStream, func(f *fullStore) {}, false},
+		"gateway-local":       {metadata.StatusStream, func(f *fullStore) {}, false},
 		"orphaned":            {"s", func(f *fullStore) { f.orphan() }, false},
 		"no longer site-only": {"s", func(f *fullStore) { f.alter(func(c *metadata.StreamConfig) { c.SiteOnly = false }) }, true},
 	} {

@@ -89,11 +89,12 @@ func (d *DLQ) String() string {
 	if len(reasons) > 1 {
 		text += ", " + strings.Join(reasons, ", ")
 	}
-	text += "; the latest"
-	if d.Key != "" {
-		text += fmt.Sprintf(", of %q,", d.Key)
+	switch {
+	case d.Key != "":
+		text += fmt.Sprintf("; the latest, of %q, was rejected with: %s", d.Key, cmp.Or(d.Reason, "unknown"))
+	case d.Reason != "":
+		text += "; the latest was rejected with: " + d.Reason
 	}
-	text += " was rejected with: " + cmp.Or(d.Reason, "unknown")
 	for _, r := range d.Retries {
 		one := fmt.Sprintf("%s of %s", human.Plural(r.Records, "record"), r.Partition)
 		if r.Error != "" {

@@ -35,7 +35,6 @@ const AnyGateway = ""
 var (
 	upstreamCommands = []string{"cistern verify", "cistern fleet"} // their hints say how to reach Kafka
 	operatorCommands = []string{"cistern user ", "cistern config "}
-	gatewayCommands  = []string{"cistern check"} // each gateway has its own result
 )
 
 // quotedCommand matches a command in a text, and the start of its place if that follows.
@@ -89,7 +88,7 @@ func (s *Shell) adapt(command, gateway string, p *Problem) (adapted, place strin
 		return adapted, ""
 	case isOneOf(operatorCommands...) && s.LacksOperatorKey:
 		return command, "on your workstation"
-	case isOneOf(gatewayCommands...):
+	case isOneOf("cistern check"): // each gateway has its own result
 		if p.indexOf(gateway) < 0 {
 			gateway = p.Gateways[0].Name
 		}

@@ -13,6 +13,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/bridge/drain"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -24,9 +25,9 @@ func single(t *testing.T, r *batch.Record) []byte {
 	t.Helper()
 	builder := batch.NewBuilder(metadata.CodecNone)
 	_, err := builder.Append(r)
-	must(t, err)
+	await.NoError(t, err)
 	b, err := builder.AppendTo(nil, batch.NoProducer)
-	must(t, err)
+	await.NoError(t, err)
 	return b
 }
 
@@ -35,16 +36,16 @@ func putLog(t *testing.T, store *segstore.Store, id metadata.PartitionID, batche
 	t.Helper()
 	c := metadata.DefaultStreamConfig(id.Stream)
 	c.Partitions = 2
-	must(t, store.PutStream(c))
+	await.NoError(t, store.PutStream(c))
 	for _, b := range batches {
 		_, err := store.Commit(segstore.Entry{Log: store.Log(id), Batch: b})
-		must(t, err)
+		await.NoError(t, err)
 	}
 }
 
 func batchesOf(t *testing.T, log *segstore.Log) (all [][]byte) {
 	t.Helper()
-	for reader := (logreader.Reader{Log: log}); reader.Next < log.HighWatermark(); must(t, reader.Err) {
+	for reader := (logreader.Reader{Log: log}); reader.Next < log.HighWatermark(); await.NoError(t, reader.Err) {
 		for b := range reader.Batches() {
 			all = append(all, append([]byte(nil), b.Encoded...))
 		}
@@ -77,7 +78,7 @@ func TestImportOfOrphanedQueues(t *testing.T) {
 		}
 
 		s.expectLetters("device-1 mqtt/0", "device-2 mqtt/0")
-		must(t, s.at(1).AwaitImports(t.Context()))
+		await.NoError(t, s.at(1).AwaitImports(t.Context()))
 		s.retry(2)
 		s.expectWaiting(0)
 		expectStored(t, s, map[string][]int{"a0": numbers(0, 11)})
@@ -96,10 +97,10 @@ func TestBookmarkMovesWithTheLog(t *testing.T) {
 			s.settle()
 			store := s.Gateways[0].Store
 			if isLeftToSite {
-				must(t, LeaveToSite(store))
+				await.NoError(t, LeaveToSite(store))
 			}
 			orphan, err := store.OrphanStream(metadata.KeptMessagesStream)
-			must(t, err)
+			await.NoError(t, err)
 			if _, got := s.at(0).Unreplicated(); got != want {
 				t.Errorf("left to the site %v: got %d messages to import, want %d", isLeftToSite, got, want)
 			}
@@ -119,7 +120,7 @@ func TestImportIsRepeatedAfterACrash(t *testing.T) {
 			for n := range 40 {
 				putLog(t, g.Store, metadata.PartitionID{Stream: metadata.RejectedStream}, single(t, rejected("a0", n)))
 			}
-			must(t, s.at(0).Messages.create(t.Context()))
+			await.NoError(t, s.at(0).Messages.create(t.Context()))
 			s.SlowDown(10 * time.Millisecond)
 			for s.at(0).Messages.log(arrivals).EndOffset() == 0 {
 				time.Sleep(time.Millisecond)
@@ -140,7 +141,7 @@ func TestImportIsRepeatedAfterACrash(t *testing.T) {
 // cross/e2e/site have a real one, but only with a plain letter. It returns the partition of the retry.
 func writeOldDLQ(t *testing.T, dir string) metadata.PartitionID {
 	store, err := segstore.Open(segstore.Config{Dir: filepath.Join(dir, oldDir), FS: vfs.OS, Clock: segstore.Clock{Sleep: func(time.Duration) {}}})
-	must(t, err)
+	await.NoError(t, err)
 	put := func(name string, first, next, records int64, b []byte) {
 		n := oldNote{Rejection: api.Rejection{Reason: "MESSAGE_TOO_LARGE", Detail: "too large", Records: records}, First: first, Next: next}
 		putLog(t, store, metadata.PartitionID{Stream: name, Partition: 1}, single(t, &batch.Record{Value: encode(n)}))
@@ -148,11 +149,11 @@ func writeOldDLQ(t *testing.T, dir string) metadata.PartitionID {
 	}
 	put("cistern.1.mqtt", 0, 2, 2, batchOf(t, 10, 11))
 	orphan, err := store.OrphanStream("cistern.1.mqtt")
-	must(t, err)
+	await.NoError(t, err)
 	put("cistern.1.mqtt", 0, 1, 1, batchOf(t, 20, 20))
 	put("cistern.1.mqtt", 1, 2, 1, batchOf(t, 21, 21))
 	put("cistern.0x.mqtt", 0, 1, 3, single(t, &batch.Record{Value: []byte("damaged")}))
-	must(t, store.Close())
+	await.NoError(t, store.Close())
 	number, _, _ := strings.Cut(strings.TrimPrefix(orphan, metadata.OrphanPrefix), ".")
 	return metadata.PartitionID{Stream: fmt.Sprintf("cistern.orphan.retry-%x-%s.mqtt", store.ID(), number), Partition: 1}
 }
@@ -162,7 +163,7 @@ func TestMigration(t *testing.T) {
 		s := newSite(t, 1)
 		g := s.Gateways[0]
 		cursorKey := drain.StateKey(writeOldDLQ(t, s.dir))
-		must(t, g.Store.State().PutSync(cursorKey, drain.EncodeCursor(drain.NewCursor(1))))
+		await.NoError(t, g.Store.State().PutSync(cursorKey, drain.EncodeCursor(drain.NewCursor(1))))
 		s.Stop(g)
 		s.Start(g)
 		s.expectLetters("device-11 mqtt/1", "device-20 mqtt/1", "device-21 mqtt/1", " mqtt/0")
@@ -179,14 +180,14 @@ func TestMigration(t *testing.T) {
 func TestMigrationOfUnreadableStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1, func(s *testSite) {
-			must(t, os.Mkdir(filepath.Join(s.dir, oldDir), 0o700))
-			must(t, os.WriteFile(filepath.Join(s.dir, oldDir, "segments"), nil, 0o600))
+			await.NoError(t, os.Mkdir(filepath.Join(s.dir, oldDir), 0o700))
+			await.NoError(t, os.WriteFile(filepath.Join(s.dir, oldDir, "segments"), nil, 0o600))
 		})
 		err := s.at(0).TailLetters(t.Context(), api.TailQuery{Filter: "#"}, nil)
 		if got := s.status(0).DLQ; err == nil || got == nil || !strings.Contains(got.Problem, "delete "+filepath.Join(s.dir, oldDir)) {
 			t.Errorf("got the error %v and the status %+v, want the problem in both", err, got)
 		}
-		must(t, os.RemoveAll(filepath.Join(s.dir, oldDir)))
+		await.NoError(t, os.RemoveAll(filepath.Join(s.dir, oldDir)))
 		s.expectLetters()
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"cistern/agent/admin/tail"
 	"cistern/agent/api"
 	"cistern/bridge/drain"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -22,10 +23,10 @@ func batchOf(t *testing.T, first, last int64) []byte {
 	builder := batch.NewBuilder(metadata.CodecNone)
 	for n := first; n <= last; n++ {
 		_, err := builder.Append(&batch.Record{Key: fmt.Append(nil, "device-", n), Value: make([]byte, 1000), Timestamp: n})
-		must(t, err)
+		await.NoError(t, err)
 	}
 	b, err := builder.AppendTo(nil, batch.NoProducer)
-	must(t, err)
+	await.NoError(t, err)
 	return b
 }
 
@@ -39,7 +40,7 @@ func deadLetter(t *testing.T, partition int32, first, last int64) drain.DeadLett
 func (s *testSite) add(gateway int, letters ...drain.DeadLetter) {
 	s.t.Helper()
 	for _, d := range letters {
-		must(s.t, s.at(gateway).Letters.Add(s.t.Context(), d))
+		await.NoError(s.t, s.at(gateway).Letters.Add(s.t.Context(), d))
 	}
 }
 
@@ -52,7 +53,7 @@ func (s *testSite) expectLetters(want ...string) {
 			continue
 		}
 		var got []string
-		must(s.t, s.at(n).TailLetters(s.t.Context(), api.TailQuery{Filter: "#", Beginning: true}, func(r *api.TailRecord) error {
+		await.NoError(s.t, s.at(n).TailLetters(s.t.Context(), api.TailQuery{Filter: "#", Beginning: true}, func(r *api.TailRecord) error {
 			got = append(got, r.Key+" "+strings.TrimSuffix(tail.RejectedReason(r), ": MESSAGE_TOO_LARGE: too large"))
 			return nil
 		}))
@@ -66,10 +67,10 @@ func (s *testSite) expectLetters(want ...string) {
 func keysOf(t *testing.T, r *Retry, from int64) (keys []string) {
 	t.Helper()
 	batches, err := r.Read(from, nil, 1<<20)
-	must(t, err)
+	await.NoError(t, err)
 	for _, b := range batch.All(batches) {
 		for one, err := range batch.Records(b, batch.MaxDecodedBytes) {
-			must(t, err)
+			await.NoError(t, err)
 			keys = append(keys, fmt.Sprintf("%d %s", one.Offset, one.Key))
 		}
 	}
@@ -114,14 +115,14 @@ func TestRetryOfLetters(t *testing.T) {
 			t.Errorf("records (-want +got):\n%s", diff)
 		}
 
-		must(t, other.Finish(t.Context()))
+		await.NoError(t, other.Finish(t.Context()))
 		s.expectLetters("device-7 mqtt/0", "device-12 mqtt/1")
 		_, err := s.at(1).Letters.StartRetry(t.Context(), everything)
-		must(t, err)
+		await.NoError(t, err)
 		for _, r := range s.at(1).Letters.Retries() {
-			must(t, r.Finish(t.Context()))
+			await.NoError(t, r.Finish(t.Context()))
 		}
-		must(t, first.Finish(t.Context())) // a gateway that was frozen must not bring letters back
+		await.NoError(t, first.Finish(t.Context())) // a gateway that was frozen must not bring letters back
 		s.expectLetters()
 		if log := s.at(2).Letters.log(0); log.Released() != log.EndOffset() || s.status(2).DLQ != nil {
 			t.Errorf("%d of %d letters are released, and the status is %+v", log.Released(), log.EndOffset(), s.status(2).DLQ)
@@ -143,7 +144,7 @@ func TestStatusOfLetters(t *testing.T) {
 		s.Start(s.Gateways[0])
 		s.settle()
 		_, err := s.at(0).Letters.StartRetry(t.Context(), everything)
-		must(t, err)
+		await.NoError(t, err)
 		want := `4 records of mqtt, 1 record of other, 2 for MESSAGE_TOO_LARGE, 3 for DAMAGED_ON_DISK; the latest, of "device-30", was rejected with: too large; ` +
 			"resending: 1 record of mqtt/1, 1 record of other/0"
 		if got := s.status(0).DLQ.String(); got != want {
@@ -191,7 +192,7 @@ func TestTailFollowsLetters(t *testing.T) {
 			time.Sleep(time.Second)
 			s.add(0, deadLetter(t, 0, n+1, n+1))
 		}
-		must(t, <-ended)
+		await.NoError(t, <-ended)
 		if diff := cmp.Diff([]string{"device-1", "device-2"}, got); diff != "" {
 			t.Errorf("records (-want +got):\n%s", diff)
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"math"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -109,11 +110,9 @@ func (m *Messages) countBefore(arrivalsEnd int64) (messages int64) {
 	return messages
 }
 
-const allArrivals = 1 << 62
-
 // status returns nil if no message waits.
 func (m *Messages) status() *api.Rejected {
-	out := &api.Rejected{Messages: m.countBefore(allArrivals), Bytes: m.used.Load(), MaxBytes: m.share()}
+	out := &api.Rejected{Messages: m.countBefore(math.MaxInt64), Bytes: m.used.Load(), MaxBytes: m.share()}
 	if out.Messages == 0 {
 		return nil
 	}

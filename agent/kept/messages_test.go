@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"cistern/agent/api"
+	"cistern/gossip/base/await"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -28,14 +29,14 @@ func TestShare(t *testing.T) {
 			noise.Read(r.Value)
 			err := m.Reserve(quota.Principal{User: user}, client, len(r.Value))
 			if err == nil {
-				must(t, m.cfg.Records.Commit(t.Context(), m.id(arrivals), &r))
+				await.NoError(t, m.cfg.Records.Commit(t.Context(), m.id(arrivals), &r))
 			}
 			time.Sleep(100 * time.Millisecond)
 			return err
 		}
 		var err error
 		for err == nil {
-			must(t, send("device", "meter"))
+			await.NoError(t, send("device", "meter"))
 			for i := 0; i < 100 && err == nil; i++ {
 				err = send("device", "camera")
 			}
@@ -46,7 +47,7 @@ func TestShare(t *testing.T) {
 		if got := s.shortages[0]; got.Principal.User != "device" || got.Prefix != "camera" {
 			t.Errorf("got the shortage %+v, want one for the camera", got)
 		}
-		must(t, send("device", "meter"))
+		await.NoError(t, send("device", "meter"))
 
 		for n := 0; send(string(rune('a'+n)), "x") == nil; n++ {
 			if n > 500 {
@@ -55,9 +56,9 @@ func TestShare(t *testing.T) {
 		}
 
 		_, err = m.Skip(t.Context(), api.SkipRequest{To: api.SkipToEnd})
-		must(t, err)
+		await.NoError(t, err)
 		s.expectWaiting(0)
-		must(t, send("device", "camera"))
+		await.NoError(t, send("device", "camera"))
 	})
 }
 
@@ -70,7 +71,7 @@ func TestSkipDeletesOnlyWhatWasShown(t *testing.T) {
 		s.retry(0) // so that both partitions have some
 		s.reject(1, 2, 3, "a0")
 		shown, err := s.at(2).Messages.Skip(t.Context(), api.SkipRequest{To: api.SkipToEnd, DryRun: true})
-		must(t, err)
+		await.NoError(t, err)
 		s.reject(0, 3, 5, "a0")
 		deleted, err := s.at(2).Messages.Skip(t.Context(), api.SkipRequest{To: shown.Next})
 		if shown.Records != 3 || deleted.Records != 3 || err != nil {

@@ -220,7 +220,7 @@ func (r *Retry) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 func (r *Retry) FirstCursor() drain.Cursor {
 	c := drain.NewCursor(0)
 	c.LogEpoch = drain.EpochOrphaned
-	c.Seed = 1<<52 | int64(r.hash>>12) // in the range of the drain's producer IDs
+	c.Seed = drain.ProducerIDFrom(binary.BigEndian.AppendUint64(nil, r.hash))
 	c.Producer = c.Seed
 	return c
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"cistern/agent/api"
+	"cistern/gossip/base/await"
 	"cistern/gossip/base/testsize"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -103,7 +104,7 @@ func testRetryFailures(t *testing.T, seed uint64) {
 	}
 	s.allow(topics...)
 	_, err := s.at(0).Messages.Retry(t.Context(), everything)
-	must(t, err)
+	await.NoError(t, err)
 	s.expectWaiting(0)
 	expectStored(t, s, map[string][]int{"a0": numbers(0, 60), "b1": numbers(0, 60), "c0": numbers(0, 60)})
 }
@@ -114,7 +115,7 @@ func TestRetryOfOnePartition(t *testing.T) {
 		s.reject(0, 0, 3, "a0", "b1")
 		s.allow("a0", "b1")
 		_, err := s.at(0).Messages.Retry(t.Context(), api.RetryRequest{Stream: "mqtt", Partition: 1})
-		must(t, err)
+		await.NoError(t, err)
 		s.expectWaiting(3)
 		expectStored(t, s, map[string][]int{"b1": numbers(0, 3)})
 	})
@@ -137,7 +138,7 @@ func TestRetryWaitsForSpace(t *testing.T) {
 			want := map[string][]int{"a0": numbers(0, 3)}
 			if deletes {
 				_, err := s.at(0).Messages.Skip(t.Context(), api.SkipRequest{To: api.SkipToEnd})
-				must(t, err)
+				await.NoError(t, err)
 				clear(want)
 			}
 			s.isDiskLow.Store(false)

@@ -15,6 +15,7 @@ import (
 	"cistern/agent/api"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
+	"cistern/gossip/base/await"
 	"cistern/gossip/base/leaktest"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
@@ -56,16 +57,9 @@ func newSite(t *testing.T, gateways int, options ...func(*testSite)) *testSite {
 	t.Cleanup(s.Close)
 	c := metadata.DefaultStreamConfig("mqtt")
 	c.Partitions = streamPartitions
-	must(t, siteView{Site: s.Site}.CreateTable(t.Context(), c))
+	await.NoError(t, siteView{Site: s.Site}.CreateTable(t.Context(), c))
 	s.settle()
 	return s
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 func (s *testSite) attach(site *tabletest.Site, g *tabletest.Gateway) func(context.Context) error {
@@ -160,8 +154,8 @@ func (s *testSite) reject(gateway, first, end int, topics ...string) {
 func (s *testSite) keep(gateway int, r *batch.Record) {
 	s.t.Helper()
 	m := s.at(gateway).Messages
-	must(s.t, m.Reserve(quota.Principal{}, "dev", 100))
-	must(s.t, m.cfg.Records.Commit(s.t.Context(), m.id(arrivals), r))
+	await.NoError(s.t, m.Reserve(quota.Principal{}, "dev", 100))
+	await.NoError(s.t, m.cfg.Records.Commit(s.t.Context(), m.id(arrivals), r))
 }
 
 var everything = api.RetryRequest{Partition: api.AllPartitions}
@@ -169,7 +163,7 @@ var everything = api.RetryRequest{Partition: api.AllPartitions}
 func (s *testSite) retry(gateway int) api.RejectedRetry {
 	s.t.Helper()
 	result, err := s.at(gateway).Messages.Retry(s.t.Context(), everything)
-	must(s.t, err)
+	await.NoError(s.t, err)
 	if result == nil {
 		s.t.Fatal("there is nothing to retry")
 	}
@@ -190,7 +184,7 @@ func (s *testSite) stored() map[string][]int {
 			}
 			all[string(r.Key)] = append(all[string(r.Key)], int(r.Timestamp))
 		}
-		must(s.t, reader.Err)
+		await.NoError(s.t, reader.Err)
 	}
 	return all
 }

@@ -1,3 +1,3 @@
 // Package streams builds on a site's streams what the servers, the bridges and the uplink share: the [Routes] from topics
-// to partitions, the replicated [Tables], the [Retained] messages, and the gateway's own streams, [Rejected] and [Audit].
+// to partitions, the replicated [Tables], the [Retained] messages, and the gateway's own [Audit] stream.
 package streams

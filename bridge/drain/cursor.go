@@ -103,7 +103,7 @@ func (c *Cursor) isUnnumbered() bool { return c.ProducerEpoch == noProducerEpoch
 func NewCursor(start int64) Cursor {
 	var b [8]byte
 	_, _ = rand.Read(b[:]) // never fails; unlike math/rand, it waits until the kernel has entropy
-	c := Cursor{Position: start, Base: start, Fresh: true, Seed: producerIDFrom(b[:]), LogEpoch: -1}
+	c := Cursor{Position: start, Base: start, Fresh: true, Seed: ProducerIDFrom(b[:]), LogEpoch: -1}
 	c.Producer = c.Seed
 	return c
 }
@@ -117,9 +117,9 @@ func (c *Cursor) next(start int64) Cursor {
 	return n
 }
 
-// producerIDFrom maps b to a producer ID in [2^52, 2^53). Kafka assigns IDs counting up from 0, so the two don't
+// ProducerIDFrom maps b to a producer ID in [2^52, 2^53). Kafka assigns IDs counting up from 0, so the two don't
 // collide, and values of this size are still exact as JSON numbers.
-func producerIDFrom(b []byte) int64 { return 1<<52 | int64(binary.BigEndian.Uint64(b)>>12) }
+func ProducerIDFrom(b []byte) int64 { return 1<<52 | int64(binary.BigEndian.Uint64(b)>>12) }
 
 // IsUnacknowledged reports whether the target has yet to acknowledge any of the flow's records.
 func (c *Cursor) IsUnacknowledged() bool { return c.Position <= max(c.Base, c.First) }
@@ -181,7 +181,7 @@ func (c *Cursor) BeginAssigned(now time.Time, to Target, producer int64, epoch i
 // derive returns a producer ID computed by hashing reason and the flow's seed.
 func (c *Cursor) derive(reason ...any) int64 {
 	id := sha256.Sum256(fmt.Append(nil, append(reason, c.Seed)...))
-	return producerIDFrom(id[:])
+	return ProducerIDFrom(id[:])
 }
 
 // sequenceMask is Kafka's highest sequence number, after which sequence numbers wrap to 0.

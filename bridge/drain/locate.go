@@ -389,7 +389,7 @@ func (l *lookup) scanNewTopic(ctx context.Context, r *flowState) (scanResult, er
 
 // fromStart returns r reset to an unopened range that starts at its first stored record.
 //
-// It leaves out the records that were omitted before r.Base. Skipped ones would be sent, dead letters would be queued twice,
+// It leaves out the records that were omitted before r.Base. Skipped ones would be sent, resent dead letters would arrive twice,
 // and the records after them would get a producer ID that no other copy of the log derives.
 func (p *partition) fromStart(r flowState) flowState {
 	r.Position = min(max(r.From, p.log.StartOffset()), r.End)

@@ -56,11 +56,10 @@ func (j *Judge) Readmit(kept *batch.Record, retryID string) (metadata.PartitionI
 	return d.partition, record.Admitted(kept, &opts, retryID), err
 }
 
-// checkKept returns the local topic of a kept message, or "" if it has none, and an error unless its publisher may send it.
+// check returns the local topic of a kept message, or "" if it has none, and an error unless its publisher may send it.
 func (j *Judge) check(kept *batch.Record, client string) (topic string, err error) {
 	topic = string(kept.Key)
 	s := j.server
-	permissions := j.permissionsOf(kept, client)
 	user := record.UserOf(kept)
 	switch bridge := record.BridgeOf(kept); {
 	case !record.IsTopic(topic):
@@ -73,23 +72,35 @@ func (j *Judge) check(kept *batch.Record, client string) (topic string, err erro
 		return topic, fmt.Errorf("%w: %s", ingest.ErrTooLarge, errPayloadTooLarge.Detail)
 	case user != "" && s.config.Accounts != nil && s.config.Accounts.Account(user).Removed:
 		return topic, auth.ErrUserRemoved
-	case permissions != nil && !permissions.MayPublish(topic):
-		return topic, errDenied
 	}
-	return topic, nil
+	return topic, j.checkACL(record.RejectionOf(kept), client, topic)
 }
 
-// permissionsOf is like Server.permissionsOf, for the publisher of a kept message.
-func (j *Judge) permissionsOf(kept *batch.Record, client string) auth.Permissions {
-	rejection := record.RejectionOf(kept)
-	key := aclSubject{rejection.ACL, rejection.ACLUser, client}
-	permissions, isCached := j.permissions[key]
+var errDeniedByListener = fmt.Errorf("%w: 0.10.0 did not note its listener, so each listener's acl_file must allow it", errDenied)
+
+// checkACL returns an error unless the ACL that has to judge a kept message allows its topic.
+func (j *Judge) checkACL(r record.Rejection, client, topic string) error {
+	if !j.mayPublish(aclSubject{r.ACL, r.ACLUser, client}, topic) {
+		return errDenied
+	}
+	if r.IsACLUnknown {
+		for acl := range j.server.config.ListenerAccess {
+			if !j.mayPublish(aclSubject{acl, r.ACLUser, client}, topic) {
+				return errDeniedByListener
+			}
+		}
+	}
+	return nil
+}
+
+func (j *Judge) mayPublish(who aclSubject, topic string) bool {
+	permissions, isCached := j.permissions[who]
 	if !isCached {
 		if len(j.permissions) == maxCachedPublishers {
 			clear(j.permissions)
 		}
-		permissions = j.server.permissionsOf(session.Owner{User: key.user, ACL: key.acl}, client)
-		j.permissions[key] = permissions
+		permissions = j.server.permissionsOf(session.Owner{User: who.user, ACL: who.acl}, who.client)
+		j.permissions[who] = permissions
 	}
-	return permissions
+	return permissions == nil || permissions.MayPublish(topic)
 }

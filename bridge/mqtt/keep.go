@@ -7,6 +7,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/problem"
 	"cistern/bridge/record"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
@@ -38,12 +39,12 @@ func (c *conn) keepOrWithhold(p *packet.Publish, rejectErr error, seq uint64) er
 		return rejectErr
 	case errors.Is(err, ingest.ErrTooLarge):
 		d.partition = nowhere
-		rejectErr = withheldError{rejectErr, "it is too large to be kept"}
+		rejectErr = withheldError{rejectErr, problem.TooLargeToKeep}
 	case errors.Is(err, ingest.ErrFull):
 		if c.deferred.cause(KeptPartition) == nil {
 			err = &noSpaceToKeep{err, c.s.revision()}
 		}
-		rejectErr = withheldError{rejectErr, "there is no space to keep it"}
+		rejectErr = withheldError{rejectErr, problem.NoSpaceToKeep}
 	}
 	c.deferAck(d, seq, err)
 	return rejectErr

@@ -135,10 +135,12 @@ func TestRejectedMessageDoesNotBlockOthers(t *testing.T) {
 	kept, keptIfAcked, withheld := fates{fateKept, fateKept}, fates{fateDropped, fateKept}, fates{fateDropped, fateWithheld}
 	refused, refusedOrKept := fates{fateDropped, fateRefused}, fates{fateKept, fateRefused}
 	deferred := fates{fateDropped, fateDeferred}
+	addSubscriptionID := func(p *packet.Publish) { p.Properties.AddSubscriptions([]uint32{1}) }
 	for _, m := range []unstoredMessage{
 		{name: "wildcard", topic: "plant/+", v311: closed, v5: closed, code: packet.TopicNameInvalid},
 		{name: "wildcard repeated", topic: "plant/+", isRepeat: true, v311: keptIfAcked, v5: refused, code: packet.TopicNameInvalid, reason: "wildcards"},
 		{name: "not UTF-8 repeated", topic: "plant/\xff", isRepeat: true, v311: keptIfAcked, v5: refused, code: packet.ImplementationSpecificError, reason: "UTF-8"},
+		{name: "invalid property repeated", topic: "plant/a", change: addSubscriptionID, isRepeat: true, v5: refused, code: packet.ImplementationSpecificError, reason: "subscription identifier"},
 		{name: "oversized packet", topic: "plant/a", size: packetLimit, v5: closed, code: packet.PacketTooLarge},
 		{name: "oversized packet", topic: "plant/a", size: packetLimit, v311: withheld, reason: "max_packet_bytes"},
 		{name: "oversized packet repeated", topic: "plant/a", size: packetLimit, isRepeat: true, v311: withheld, v5: refused, code: packet.QuotaExceeded, reason: "max_packet_bytes"},
@@ -552,6 +554,12 @@ func TestReadmitJudgesAgain(t *testing.T) {
 	unverified := func(l Listener) *listener { return &listener{config: l, anonymous: true, ignoresPasswords: true} }
 	serverACL := func(c *setup) { c.Access = userACL{} }
 	ownACL := func(c *setup) { c.Access, c.ListenerAccess = &mendedACL{}, map[string]auth.Access{"own": userACL{}} }
+	onlyOwnACL := func(c *setup) { c.ListenerAccess = map[string]auth.Access{"own": userACL{}} }
+	keptBy0100 := func(publishedSize int) func(*batch.Record) {
+		return func(r *batch.Record) {
+			r.Headers = append(r.Headers, batch.RecordHeader{Key: "cistern.size", Value: fmt.Append(nil, publishedSize)})
+		}
+	}
 	removed := func(c *setup) {
 		d := &directory{}
 		d.set("adam", auth.Account{Removed: true})
@@ -583,7 +591,10 @@ func TestReadmitJudgesAgain(t *testing.T) {
 		{name: "wildcard", topic: "adam/+", want: "invalid"},
 		{name: "not UTF-8", topic: "adam/\xff", want: "invalid"},
 		{name: "empty topic", topic: "adam/x", edit: func(r *batch.Record) { r.Key = nil }, want: "invalid"},
-		{name: "truncated by 0.10.0", topic: "adam/x", edit: func(r *batch.Record) { r.Value = r.Value[:2] }, want: errTruncated.Error()},
+		{name: "truncated by 0.10.0", topic: "adam/x", edit: keptBy0100(5), want: errTruncated.Error()},
+		{name: "kept whole by 0.10.0", topic: "adam/x", edit: keptBy0100(4), now: serverACL},
+		{name: "kept by 0.10.0, allowed by all listeners", topic: "adam/x", edit: keptBy0100(4), now: onlyOwnACL},
+		{name: "kept by 0.10.0, denied by one listener", topic: "eve/x", edit: keptBy0100(4), now: onlyOwnACL, want: errDeniedByListener.Error()},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

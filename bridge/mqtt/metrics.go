@@ -52,7 +52,7 @@ func newCounters(set *metrics.Set) *counters {
 		bytesIn:         count("network_received_bytes_total", "Bytes received from clients, excluding TLS overhead."),
 		bytesOut:        count("network_sent_bytes_total", "Bytes sent to clients, excluding TLS overhead."),
 		acked:           count("acked_total", "QoS 1 and 2 messages that were stored and acknowledged."),
-		rejected:        count("rejected_total", "Messages that were rejected because they can never be stored."),
+		rejected:        count("rejected_total", "Messages that were rejected because they can't be stored in their stream."),
 		loopedBack:      count("looped_back_total", "The site's own records that a client looped back and that were not stored again."),
 		deferred:        count("deferred_total", "QoS 1 and 2 messages that were deferred because they could not be stored at the time. The device resends them."),
 		dropped:         count("qos0_dropped_total", "QoS 0 messages that could not be stored at the time and never reach the upstream."),

@@ -75,8 +75,8 @@ func (c *conn) rejectLoop(p *packet.Subscribe) error {
 	return nil
 }
 
-// isPermanent reports whether err means that a message can never be stored. Other errors, such as a full disk or
-// too few in-sync replicas, are temporary.
+// isPermanent reports whether err means that a message can't be stored in its stream under this config. Other errors, such as a full
+// disk or too few in-sync replicas, are temporary.
 func isPermanent(err error) bool {
 	permanent := []error{errUnrouted, errReserved, errBridgeNotification, errDenied, ingest.ErrTooLarge}
 	return slices.ContainsFunc(permanent, func(f error) bool { return errors.Is(err, f) })
@@ -131,6 +131,9 @@ func (c *conn) rejectMessage(p *packet.Publish, rejectErr error, seq uint64) {
 // mayBeAdmitted reports whether a change of the config could admit a rejected message. Other messages are kept only
 // if they have to be acknowledged.
 func mayBeAdmitted(p *packet.Publish, rejectErr error) bool {
+	if invalid, ok := errors.AsType[*packet.Error](rejectErr); ok && invalid.Reason != packet.PacketTooLarge {
+		return false
+	}
 	return !errors.Is(rejectErr, errReserved) && record.IsTopic(record.UnsafeString(p.Topic))
 }
 

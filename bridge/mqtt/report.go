@@ -90,11 +90,11 @@ func (c *conn) logUnstored(topic string, err error) {
 	c.s.limiter.Warn("mqtt: message not stored", "client", c.client, "topic", displayName(topic), "error", err)
 }
 
-// reportRejectedMessage logs and reports a message that can never be stored.
+// reportRejectedMessage logs and reports a message that can't be stored in its stream.
 func (c *conn) reportRejectedMessage(topic []byte, err error) {
 	reason := reasonText(err)
 	if withheld, ok := errors.AsType[withheldError](err); ok {
-		reason += "; it gets no acknowledgment, because " + withheld.because
+		reason = problem.Withheld(reason, withheld.because)
 	}
 	c.s.limiter.Warn("mqtt: message rejected", "client", c.client, "topic", displayName(topic), "reason", reason)
 	c.report(problem.Problem{Kind: problem.MessagesRejected, Topic: displayName(topic), Reason: reason, Denied: errors.Is(err, errDenied)})

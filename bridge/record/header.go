@@ -36,7 +36,7 @@ const (
 // Headers that a rejected message has only while it is kept; see [Rejection].
 const (
 	HeaderRejected = "cistern.rejected" // the reason
-	headerSize     = "cistern.size"     // size of the payload as it was published, in bytes
+	headerSize     = "cistern.size"     // size of the payload as it was published; only in messages that 0.10.0 has kept
 	headerACL      = "cistern.acl"      // Rejection.ACL
 	headerACLUser  = "cistern.acl-user" // Rejection.ACLUser, unless cistern.user says the same
 	HeaderKeptID   = "cistern.kept"     // identifies a message that was copied from another log; see agent/kept

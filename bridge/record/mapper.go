@@ -78,7 +78,7 @@ func (m *Mapper) ToRecord(p *packet.Publish, f *Options, now time.Time) *batch.R
 		m.addProperties(&p.Properties, f.MayBeCopy)
 	}
 	if f.Rejection != nil {
-		m.addRejection(f.Rejection, f.User, len(p.Payload))
+		m.addRejection(f.Rejection, f.User)
 	}
 	if p.Retain {
 		m.addText(HeaderUser, cmp.Or(f.Principal.User, f.User))

@@ -15,16 +15,17 @@ type Rejection struct {
 	Address string // of the publisher
 	ACL     string // as in session.Owner
 	ACLUser string // the user name that this ACL goes by, which need not be proven
+	// IsACLUnknown is true for a message that 0.10.0 has kept. It did not note the listener.
+	IsACLUnknown bool
 }
 
-func (m *Mapper) addRejection(r *Rejection, provenUser string, size int) {
+func (m *Mapper) addRejection(r *Rejection, provenUser string) {
 	m.add(HeaderRejected, UnsafeBytes(r.Reason))
 	m.addText(headerAddress, r.Address)
 	m.addText(headerACL, r.ACL)
 	if r.ACLUser != provenUser {
 		m.addText(headerACLUser, r.ACLUser)
 	}
-	m.add(headerSize, strconv.AppendInt(nil, int64(size), 10))
 }
 
 // RejectionOf returns the Rejection in the record of a rejected message.
@@ -34,6 +35,8 @@ func RejectionOf(r *batch.Record) Rejection {
 		Address: string(header(r, headerAddress)),
 		ACL:     string(header(r, headerACL)),
 		ACLUser: cmp.Or(string(header(r, headerACLUser)), UserOf(r)),
+
+		IsACLUnknown: header(r, headerSize) != nil,
 	}
 }
 
@@ -48,7 +51,8 @@ func KeptIDOf(r *batch.Record) string { return string(header(r, HeaderKeptID)) }
 
 // IsTruncated reports whether a rejected message lacks the end of its payload. 0.10.0 kept only the start of large ones.
 func IsTruncated(r *batch.Record) bool {
-	return string(header(r, headerSize)) != strconv.Itoa(len(r.Value))
+	size := header(r, headerSize)
+	return size != nil && string(size) != strconv.Itoa(len(r.Value))
 }
 
 // Admitted returns the record that a rejected message becomes when a retry admits it to its stream. It keeps its time, and is

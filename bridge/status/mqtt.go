@@ -107,7 +107,7 @@ type BridgeInbound struct {
 	SkippedRetained int64  `json:"skipped_retained"` // retained messages sent after SUBSCRIBE whose value the site already has
 	Unmatched       int64  `json:"unmatched"`        // messages that no rule lets in
 	LoopedBack      int64  `json:"looped_back"`      // the site's own records, which are not stored again
-	Rejected        int64  `json:"rejected"`         // messages that were acknowledged but cannot be stored as records
+	Rejected        int64  `json:"rejected"`         // messages that can't be stored in their stream
 	DroppedQoS0     int64  `json:"dropped_qos0"`     // QoS 0 messages that the gateway rejected
 	LastRejected    string `json:"last_rejected,omitempty"`
 	InWindow        int    `json:"in_window"` // unacknowledged messages

@@ -3780,7 +3780,7 @@ components:
           format: int64
           type: integer
         rejected:
-          description: messages that were acknowledged but cannot be stored as records
+          description: messages that can't be stored in their stream
           format: int64
           type: integer
         session_present:

@@ -22,13 +22,13 @@ const (
 	// the site and never leaves the site.
 	TablePrefix = ReservedPrefix + "table."
 
-	// KeptPrefix marks the streams of records that wait for an operator; see agent/kept. They are stored like tables,
+	// keptPrefix marks the streams of records that wait for an operator; see agent/kept. They are stored like tables,
 	// because 0.10.0 replicates those without draining or expiring them, and allows no other new internal stream.
-	KeptPrefix = TablePrefix + "kept."
+	keptPrefix = TablePrefix + "kept."
 	// KeptMessagesStream holds the messages that the site has rejected. New ones go to partition 0.
-	KeptMessagesStream = KeptPrefix + "rejected"
+	KeptMessagesStream = keptPrefix + "rejected"
 	// DeadLettersStream holds the records that the upstream has rejected.
-	DeadLettersStream = KeptPrefix + "dlq"
+	DeadLettersStream = keptPrefix + "dlq"
 
 	// RejectedStream is the name by which operators know KeptMessagesStream. In 0.10.0 each gateway had such a stream.
 	RejectedStream = ReservedPrefix + "rejected"
@@ -130,4 +130,4 @@ func Origin(name string) string {
 func IsTable(name string) bool { return strings.HasPrefix(Origin(name), TablePrefix) }
 
 // IsKept reports whether a stream holds records that wait for an operator, even if it is orphaned.
-func IsKept(name string) bool { return strings.HasPrefix(Origin(name), KeptPrefix) }
+func IsKept(name string) bool { return strings.HasPrefix(Origin(name), keptPrefix) }

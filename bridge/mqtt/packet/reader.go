@@ -125,8 +125,8 @@ func (r *Reader) Next() (Header, []byte, error) {
 	}
 }
 
-// TruncatedSize is how much of a packet Truncate keeps. A longer topic is still kept in full.
-const TruncatedSize = 8 << 10
+// truncatedSize is how much of a packet Truncate keeps. A longer topic is still kept in full.
+const truncatedSize = 8 << 10
 
 // Truncate makes Next return the packet that it just rejected as too large, with a truncated body. The remainder
 // is discarded as it arrives, so it uses no memory.
@@ -135,7 +135,7 @@ func (r *Reader) Truncate() { r.truncating = true }
 // readTruncated consumes a packet and keeps only its first part. n is the size of its fixed header.
 func (r *Reader) readTruncated(h Header, n int) (Header, []byte, error) {
 	for {
-		first := TruncatedSize
+		first := truncatedSize
 		if r.Buffered() >= n+2 {
 			first = max(first, 4+int(binary.BigEndian.Uint16(r.buf[r.start+n:]))) // topic and packet id
 		}

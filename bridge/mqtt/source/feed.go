@@ -168,8 +168,8 @@ func (c *connection) dropQoS0(err error) {
 	c.state.setError(fmt.Errorf("a QoS 0 message was dropped: %w", err))
 }
 
-// append appends a record, retrying while the gateway rejects it. It returns an error if the record can never
-// be stored, if a QoS 0 record is rejected, or if the connection has closed.
+// append appends a record, retrying while the gateway rejects it. It returns an error if the record does not fit
+// its stream, if a QoS 0 record is rejected, or if the connection has closed.
 func (c *connection) append(p metadata.PartitionID, topic string, r *batch.Record, qos byte, seq uint64) error {
 	// The broker waits for acknowledgments, which are sent in order, and for space in the window.
 	from := ingest.Sender{Topic: topic, HasUnacked: qos > 0}

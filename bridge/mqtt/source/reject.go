@@ -89,9 +89,11 @@ func (c *connection) keep(m *inbound, rejectErr error, seq uint64) error {
 	case c.ctx.Err() != nil:
 		return err
 	case errors.Is(err, ingest.ErrTooLarge):
-		c.withhold(m, rejectErr, "it is too large to be kept")
+		c.withhold(m, rejectErr, problem.TooLargeToKeep)
+	case errors.Is(err, ingest.ErrFull):
+		c.withhold(m, rejectErr, problem.NoSpaceToKeep)
 	default:
-		c.withhold(m, rejectErr, "there is no space to keep it")
+		c.withhold(m, rejectErr, "it can't be kept now: "+err.Error())
 	}
 	return errSkipped
 }
@@ -126,7 +128,7 @@ func (c *connection) withhold(m *inbound, rejectErr error, because string) {
 	m.isWithheld = true
 	reason := rejectErr.Error()
 	if m.QoS > 0 {
-		reason += "; it gets no acknowledgment, because " + because
+		reason = problem.Withheld(reason, because)
 	}
 	c.reject(m, reason)
 }

@@ -56,7 +56,9 @@ func (bl *backlog) HighWatermark() int64 { bl.mu.Lock(); defer bl.mu.Unlock(); r
 
 func (bl *backlog) EndOffset() int64 { return bl.HighWatermark() }
 
-func (bl *backlog) EndOffsetForEpoch(epoch int32) (int32, int64) { return min(epoch, 0), bl.EndOffset() }
+func (bl *backlog) EndOffsetForEpoch(epoch int32) (int32, int64) {
+	return min(epoch, 0), bl.EndOffset()
+}
 
 func (bl *backlog) Watch() (<-chan struct{}, func()) { return bl.watchers.Watch() }
 

@@ -183,7 +183,7 @@ func TestPromoteStaleStandby(t *testing.T) {
 }
 
 func mayHaveLost(d *api.Document) bool {
-	return slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.RecordsMaybeLost })
+	return hasWarning(d, api.RecordsMaybeLost)
 }
 
 // An operator mistakes a cut cable for a dead primary. Both gateways acknowledge and drain, and become one site
