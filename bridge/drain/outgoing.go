@@ -105,6 +105,7 @@ func (a *attempt) tryPrepare() (bool, error) {
 func (a *attempt) options() rebatch.Options {
 	o := a.bounds()
 	o.IDs = a.idsFor(&a.traits)
+	o.ReportedMaxBytes = a.traits.MaxBytes
 	o.Envelope = a.d.cfg.Envelope
 	o.Codecs = a.traits.Codecs
 	o.Uncompressed = a.traits.Unbatched

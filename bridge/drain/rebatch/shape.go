@@ -77,6 +77,8 @@ type Options struct {
 	// may exceed MaxBytes. If it only does so because of added headers, those are omitted.
 	MaxRecords int32
 	MaxBytes   int
+	// ReportedMaxBytes is the limit that the upstream has stated, or 0. MaxBytes may be a lower guess.
+	ReportedMaxBytes int
 	// Codecs lists the codecs that the upstream supports, best first. nil means all of them. Every upstream
 	// supports uncompressed batches.
 	Codecs []metadata.Codec
@@ -202,6 +204,9 @@ func (s *Shaper) Next(run, scratch []byte, o Options) (OutBatch, error) {
 	if n := o.Span(run).Batches; n > 1 || needed || o.needsCompression(&h) {
 		p, err := s.rebuild(run, scratch, n, &h, needed, &o)
 		if err == errHeaders {
+			unlimited := o
+			unlimited.MaxBytes = 0
+			unlimited.MaxRecords = 1
 			wantedID := o.IDs != nil
 			o.IDs = nil
 			o.OriginalTime = false
@@ -210,6 +215,11 @@ func (s *Shaper) Next(run, scratch []byte, o Options) (OutBatch, error) {
 			o.MaxRecords = 1
 			p, err = s.Next(run, scratch, o)
 			p.LacksID = wantedID
+			// If it does not fit even so, it is accepted only if the limit has been raised meanwhile.
+			if err == nil && o.ReportedMaxBytes > 0 && len(p.Bytes) > o.ReportedMaxBytes {
+				unlimited.ReportedMaxBytes = 0 // ends the recursion
+				return s.Next(run, scratch, unlimited)
+			}
 		}
 		if err != errVerbatim {
 			return p, err

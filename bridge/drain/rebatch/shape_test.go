@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -254,6 +255,24 @@ func TestIdentifiedLarge(t *testing.T) {
 			}
 		}
 		mustEqual(t, decodeAll(t, all), records)
+	}
+}
+
+// A record loses its ID only if that makes it fit. Otherwise it needs a higher limit anyway, which the topic may already have.
+func TestRecordAboveLimitKeepsID(t *testing.T) {
+	b := batch.NewBuilder(metadata.CodecNone)
+	r := batch.Record{Timestamp: now, Value: make([]byte, 20_000)}
+	rand.NewChaCha8([32]byte{}).Read(r.Value)
+	_, appendErr := b.Append(&r)
+	one, err := b.AppendTo(nil, batch.NoProducer)
+	if err = cmp.Or(appendErr, err); err != nil {
+		t.Fatal(err)
+	}
+	for limit, lacksID := range map[int]bool{5000: false, len(one) - 1: false, len(one): true, len(one) + 1000: false} {
+		p := next(t, nil, one, Options{IDs: realIDs, MaxBytes: limit, ReportedMaxBytes: limit})
+		if p.LacksID != lacksID || bytes.Contains(p.Bytes, []byte(record.HeaderID)) == lacksID {
+			t.Errorf("limit of %d bytes: LacksID is %t in a batch of %d bytes, want %t", limit, p.LacksID, len(p.Bytes), lacksID)
+		}
 	}
 }
 
