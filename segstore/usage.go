@@ -10,8 +10,8 @@ import (
 // at the size of their files. Records still in the journal are estimated from the compression ratio measured
 // on their log's latest records.
 type Usage struct {
-	// CapacityBytes is the largest backlog that fits: MaxBytes minus the journal's slots and the local
-	// reserve, or less if the file system is short of space.
+	// CapacityBytes is the largest backlog that fits: MaxBytes minus the journal's slots, the local
+	// reserve and the records that are kept for an operator, or less if the file system is short of space.
 	CapacityBytes int64
 	BacklogBytes  int64 // size of the undrained records
 	// AddedBytes is the space that all records appended since Open would take as a backlog, whether or not
@@ -45,7 +45,8 @@ func (s *Store) Usage() Usage {
 	samples := 0
 	for _, l := range s.Logs() {
 		c, _ := s.Stream(l.Partition().Stream)
-		if l.siteOnly.Load() || metadata.IsTable(c.Name) {
+		isKept := metadata.IsKept(c.Name)
+		if !isKept && (l.siteOnly.Load() || metadata.IsTable(c.Name)) {
 			continue
 		}
 		packedBytes, journalBytes := l.backlogBytes()
@@ -54,7 +55,12 @@ func (s *Store) Usage() Usage {
 		if samples < maxUsageSamples && l.updateRatio(appended, journalBytes) {
 			samples++
 		}
-		u.BacklogBytes += packedBytes + int64(gr.ratio*float64(journalBytes))
+		size := packedBytes + int64(gr.ratio*float64(journalBytes))
+		if isKept {
+			u.CapacityBytes = max(0, u.CapacityBytes-size)
+			continue
+		}
+		u.BacklogBytes += size
 		if gr.ratio > 0 && c.Drains() {
 			s.added += gr.ratio * float64(appended-gr.counted)
 			gr.counted = appended

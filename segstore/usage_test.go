@@ -3,6 +3,10 @@ package segstore
 import (
 	"math"
 	"testing"
+
+	"cistern/gossip/base/await"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
 )
 
 // The estimate is close to what the records take once they are repacked, and excludes those that have been released.
@@ -11,9 +15,7 @@ func TestUnreleasedBytes(t *testing.T) {
 	grow := func(n int) (size int64) {
 		for range n / 100 {
 			for range 100 {
-				if err := b.add(); err != nil {
-					t.Fatal(err)
-				}
+				await.NoError(t, b.add())
 			}
 			size = b.first().UnreleasedBytes()
 		}
@@ -34,4 +36,24 @@ func TestUnreleasedBytes(t *testing.T) {
 	expectNear("as many records after a release", estimate, first)
 	b.settle()
 	expectNear("after repacking", b.first().UnreleasedBytes(), estimate)
+}
+
+// Records that wait for an operator take space from the backlog, and are not part of it.
+func TestUsageOfKeptRecords(t *testing.T) {
+	b := newBacklog(t, 24, func(c *metadata.StreamConfig) { c.Name = metadata.KeptMessagesStream })
+	log := b.Log(metadata.PartitionID{Stream: metadata.KeptMessagesStream})
+	empty := b.Usage()
+	for offset := range int64(100) {
+		builder := batch.NewBuilder(metadata.CodecNone)
+		_, err := builder.Append(&batch.Record{Value: []byte(reading(int(offset)))})
+		await.NoError(t, err)
+		one, err := builder.AppendTo(nil, batch.NoProducer)
+		await.NoError(t, err)
+		_, err = b.Commit(verbatim(log, offset, 0, one))
+		await.NoError(t, err)
+	}
+	kept := log.UnreleasedBytes()
+	if want := (Usage{CapacityBytes: empty.CapacityBytes - kept}); kept == 0 || b.Usage() != want {
+		t.Errorf("with %d kept bytes: got %+v, want %+v", kept, b.Usage(), want)
+	}
 }
