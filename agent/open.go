@@ -157,8 +157,7 @@ func (a *Agent) openKept() error {
 		Replicas:  a.site.Replicas,
 		Records:   a.ingest,
 		Table:     a.tables.Open(kept.TableConfig()),
-		IsDiskLow: func() bool { return a.diskQuota.IsLow() || a.site.IsAnyDiskLow() },
-		Report:    a.problems.ReportShortage,
+		IsDiskLow: a.isDiskLow,
 		Logger:    a.log,
 	})
 	return nil

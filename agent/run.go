@@ -101,6 +101,13 @@ func (a *Agent) freeSpace(ctx context.Context, atMost int64) int64 {
 	return max(a.store.AvailableBytes(ctx, atMost), u.CapacityBytes-u.BacklogBytes)
 }
 
+// isDiskLow reports whether the backlog takes three quarters of any gateway's space. It measures this gateway's now, because the
+// quota's last measurement may be a second old.
+func (a *Agent) isDiskLow() bool {
+	u := a.store.Usage()
+	return u.BacklogBytes > u.CapacityBytes/4*3 || a.site.IsAnyDiskLow()
+}
+
 // start starts all parts except the servers for operators and devices, which are started by serve.
 func (a *Agent) start(parts *part.Supervisor) {
 	parts.Start(part.Journal, a.store.Run)

@@ -39,7 +39,8 @@ func rejectedDevices(problems []problem.Problem) map[string]*api.Device {
 	all := map[string]*api.Device{}
 	for _, p := range problems {
 		switch p.Kind {
-		case problem.DevicesRejected, problem.AccessRevoked, problem.DevicesLimited, problem.QuotaExceeded, problem.ClientIDShared, problem.MessagesRejected, problem.SubscriptionsRejected, problem.BridgeLoop:
+		case problem.DevicesRejected, problem.AccessRevoked, problem.DevicesLimited, problem.QuotaExceeded, problem.ClientIDShared,
+			problem.MessagesRejected, problem.MessagesWithheld, problem.SubscriptionsRejected, problem.BridgeLoop:
 		default:
 			continue
 		}

@@ -39,8 +39,9 @@ func (r *Rejected) String() string {
 
 // RejectedRetry is the result of a retry of rejected messages.
 type RejectedRetry struct {
-	Running bool   `json:"running"`          // it goes on, so the numbers are not final
-	Sent    int64  `json:"sent"`             // stored in their streams
-	Left    int64  `json:"left"`             // still rejected
-	Reason  string `json:"reason,omitempty"` // the topic, sender and reason of one of those
+	Running bool   `json:"running"`           // it goes on, so the numbers are not final
+	Sent    int64  `json:"sent"`              // stored in their streams
+	Left    int64  `json:"left"`              // still rejected, or not selected
+	Reason  string `json:"reason,omitempty"`  // the topic, sender and reason of one of those
+	Problem string `json:"problem,omitempty"` // why it has to wait, if this gateway knows
 }

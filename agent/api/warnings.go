@@ -237,7 +237,7 @@ var Definitions = []Definition{
 		"Fix the reported error. If the warning outlasts it, restart the gateway.", ""},
 		Area: AreaGateway, Causes: []Code{StoreFailed, DiskFull}, Private: true, One: "a background task of %s is failing"},
 	{Warning: Warning{DeadLettersQueued, Warn, "the upstream has rejected records",
-		"`cistern tail --stream cistern.dlq --from beginning` shows them, and `cistern drain skip cistern.dlq --to end` deletes them. Once the cause is fixed, resend them:", "cistern drain retry"},
+		"`cistern tail --stream cistern.dlq --from beginning` shows them, and `cistern drain skip cistern.dlq --to end` deletes them. Once the cause is fixed, resend them:", "cistern drain retry cistern.dlq"},
 		Area: AreaUplink, Private: true},
 	{Warning: Warning{FallingBehind, Warn, "the uplink is not keeping up",
 		"Raise the reported limit, or publish less. Otherwise the backlog grows until the disk is full.", ""},

@@ -228,7 +228,7 @@ func showDrain(b *strings.Builder, p colors, d *api.Document, wide bool) {
 func dlqLine(a *api.DLQ) string {
 	line := human.Plural(a.Records, "record") + " in the dead-letter queue"
 	if len(a.Retries) == 0 {
-		return line + "; `cistern status` shows the reason, `cistern drain retry` sends them again"
+		return line + "; `cistern status` shows the reason, `cistern drain retry cistern.dlq` sends them again"
 	}
 	var retries []string
 	for _, r := range a.Retries {

@@ -63,8 +63,10 @@ func newDrainRetry() *cobra.Command {
 		case len(resp.Done) > 0 || resp.Rejected != nil:
 		case stream == metadata.RejectedStream:
 			writeLine(c.OutOrStdout(), "there are no rejected messages")
-		default:
+		case stream == metadata.DLQStream:
 			writeLine(c.OutOrStdout(), "there are no dead-lettered records")
+		default:
+			writeLine(c.OutOrStdout(), "there are no dead-lettered records and no rejected messages")
 		}
 		return nil
 	})
@@ -75,10 +77,13 @@ func writeRejectedRetry(w io.Writer, r *api.RejectedRetry) {
 	sent := human.Plural(r.Sent, "rejected message")
 	if r.Running {
 		writeLine(w, "sent %s so far; the site goes on, and `cistern status` shows how many remain", sent)
+		if r.Problem != "" {
+			writeLine(w, "the retry is waiting: %s", r.Problem)
+		}
 		return
 	}
 	writeLine(w, "sent %s", sent)
 	if r.Left > 0 {
-		writeLine(w, "still rejected: %s, such as %s", human.Plural(r.Left, "message"), human.Printable(r.Reason))
+		writeLine(w, "still waiting: %s, such as %s", human.Plural(r.Left, "message"), human.Printable(r.Reason))
 	}
 }

@@ -30,7 +30,7 @@ Or skip all records of a partition, below an offset or up to its current end:
     $ cistern drain skip mqtt/3 --to end --reason 'test data of the installation'
 
 Skip can also delete all rejected messages that the site keeps, or all of its
-dead letters:
+dead letters. Those can't be replayed afterward:
 
     $ cistern drain skip cistern.rejected --to end
     $ cistern drain skip cistern.dlq --to end

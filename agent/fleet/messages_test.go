@@ -345,6 +345,7 @@ var examples = []struct {
 	}},
 	{"a removed user", standalone, rejects(problem.AccessRevoked, "disconnected because its user was removed")},
 	{"a denied message", standalone, rejects(problem.MessagesRejected, "the ACL rules do not allow it to publish to this topic")},
+	{"a message that can't be kept", standalone, rejects(problem.MessagesWithheld, problem.Withheld("the ACL rules do not allow it to publish to this topic", problem.NoSpaceToKeep))},
 	{"a denied subscription", standalone, rejects(problem.SubscriptionsRejected, "the ACL rules allow it to receive none of these topics")},
 	{"an old Kafka client", standalone, rejects(problem.KafkaRequestRejected, "Fetch version 1 is not supported")},
 	{"limits", standalone, func(s state) {

@@ -11,7 +11,6 @@ import (
 
 	"cistern/agent/api"
 	"cistern/gossip/base/chans"
-	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -29,8 +28,7 @@ type Config struct {
 	Records  *ingest.Accumulator
 	Table    *table.Table // see TableConfig
 
-	IsDiskLow func() bool          // whether any gateway may soon run out of space for its backlog
-	Report    func(quota.Shortage) // is told whose messages there is no more space for
+	IsDiskLow func() bool // whether any gateway may soon run out of space for its backlog
 	Logger    *slog.Logger
 }
 

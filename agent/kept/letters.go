@@ -104,7 +104,7 @@ func (l *Letters) checkSpace(size int) error {
 	if len(x.letters) == 0 || (x.bytes+int64(size) <= limit && len(x.letters) < maxLetters) {
 		return nil
 	}
-	return fmt.Errorf("the dead-letter queue is full with %s of %s, the limits are %s and %s: `cistern drain retry` sends them again, `cistern drain skip %s --to end` deletes them",
+	return fmt.Errorf("the dead-letter queue is full with %s of %s, the limits are %s and %s: `cistern drain retry cistern.dlq` sends them again, `cistern drain skip %s --to end` deletes them",
 		human.Plural(len(x.letters), "rejection"), human.Bytes(x.bytes), human.Count(maxLetters), human.Bytes(limit), metadata.DLQStream)
 }
 

@@ -43,7 +43,7 @@ type Messages struct {
 
 func newMessages(c *Config) *Messages {
 	m := &Messages{queue: newQueue(c, metadata.KeptMessagesStream, 2), changed: make(chan struct{}, 1)}
-	m.quota = quota.NewDisk(m.share(), m.reportShortage)
+	m.quota = quota.NewDisk(m.share(), func(quota.Shortage) {}) // the callers of Reserve name the device
 	return m
 }
 
@@ -59,16 +59,7 @@ func (m *Messages) Reserve(from quota.Principal, client string, size int) error 
 
 // HasSpace implements mqtt.Keeper.
 func (m *Messages) HasSpace(from quota.Principal, client string) bool {
-	if m.isSpent.Load() { // the quota alone would let each new client in
-		m.reportShortage(quota.Shortage{Principal: from, Prefix: client})
-		return false
-	}
-	return !m.quota.Rejects(from, client)
-}
-
-func (m *Messages) reportShortage(s quota.Shortage) {
-	s.Resource = "rejected messages, which get no acknowledgment until an operator sends or deletes the kept ones"
-	m.cfg.Report(s)
+	return !m.isSpent.Load() && !m.quota.Rejects(from, client) // the quota alone would let each new client in
 }
 
 // measure returns the number of bytes that are left of the queue's share.
@@ -168,10 +159,14 @@ func (m *Messages) Retry(ctx context.Context, selection api.RetryRequest) (*api.
 	if err != nil {
 		return nil, err
 	}
-	if p.Request != req.ID {
-		return &api.RejectedRetry{Running: true}, nil
+	result := &api.RejectedRetry{Running: true}
+	if p.Request == req.ID {
+		result = &api.RejectedRetry{Running: p.Running != nil, Sent: p.Sent, Left: p.Left, Reason: p.Reason}
 	}
-	return &api.RejectedRetry{Running: p.Running != nil, Sent: p.Sent, Left: p.Left, Reason: p.Reason}, nil
+	if problem := m.problem.Load(); problem != nil && result.Running {
+		result.Problem = *problem
+	}
+	return result, nil
 }
 
 // Skip implements api.SkipDrain for metadata.RejectedStream. It deletes the waiting messages, except the arrivals from offset

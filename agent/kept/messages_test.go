@@ -17,7 +17,7 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// The heaviest sender runs out of space first, and is named. Even clients that keep changing their names stay within the share.
+// The heaviest sender runs out of space first. Even clients that keep changing their names stay within the share.
 func TestShare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const share = 1 << 20
@@ -43,9 +43,6 @@ func TestShare(t *testing.T) {
 		}
 		if used := s.status(0).Rejected.Bytes; !errors.Is(err, ingest.ErrFull) || used < share*3/4 || used > share {
 			t.Errorf("got %v at %d bytes, want a full disk shortly before %d", err, used, share)
-		}
-		if got := s.shortages[0]; got.Principal.User != "device" || got.Prefix != "camera" {
-			t.Errorf("got the shortage %+v, want one for the camera", got)
 		}
 		await.NoError(t, send("device", "meter"))
 

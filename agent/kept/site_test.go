@@ -40,9 +40,8 @@ type testSite struct {
 	allowed    sync.Map
 	onReadmit  atomic.Pointer[func()]
 
-	mu        sync.Mutex
-	queues    map[*tabletest.Gateway]*Queues
-	shortages []quota.Shortage
+	mu     sync.Mutex
+	queues map[*tabletest.Gateway]*Queues
 }
 
 const streamPartitions = 2
@@ -67,11 +66,6 @@ func (s *testSite) attach(site *tabletest.Site, g *tabletest.Gateway) func(conte
 		Store: g.Store, Journal: segstore.Config{Dir: s.dir, FS: vfs.OS, Clock: segstore.Clock{Sleep: func(time.Duration) {}}},
 		Site: siteView{site, s.storeBytes}, Replicas: g.Replicas, Records: g.Records, Table: g.Table,
 		IsDiskLow: s.isDiskLow.Load, Logger: slog.New(slog.DiscardHandler),
-		Report: func(shortage quota.Shortage) {
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			s.shortages = append(s.shortages, shortage)
-		},
 	})
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -305,7 +305,8 @@ func (s siteState) listensOn(port string) bool {
 func (s siteState) rejections() (all []problem.Problem) {
 	for _, d := range s {
 		for _, p := range d.MQTT.Problems {
-			if (p.Kind == problem.MessagesRejected || p.Kind == problem.SubscriptionsRejected) && len(problemNames(p)) > 0 {
+			isRejection := p.Kind == problem.MessagesRejected || p.Kind == problem.MessagesWithheld || p.Kind == problem.SubscriptionsRejected
+			if isRejection && len(problemNames(p)) > 0 {
 				all = append(all, p)
 			}
 		}

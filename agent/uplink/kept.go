@@ -7,17 +7,30 @@ import (
 	"strconv"
 
 	"cistern/agent/api"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/metadata"
 )
 
 // This file handles the admin requests for the records that wait for an operator.
+
+// isQueue reports whether a stream's name stands for the rejected messages or the dead letters.
+func isQueue(stream string) bool {
+	return stream == metadata.DLQStream || stream == metadata.RejectedStream
+}
+
+func errWholeQueue(stream string) error {
+	return fault.Invalid.Errorf("%[1]s can only be sent or deleted all at once: use `cistern drain retry %[1]s` or `cistern drain skip %[1]s --to end`", stream)
+}
 
 // RetryDrain handles an api.RetryDrain request.
 func (u *Upstream) RetryDrain(ctx context.Context, req api.RetryRequest) (response api.RetryResponse, err error) {
 	// A gateway that forwards the request has dealt with the site's messages.
 	wantsMessages := req.Stream != metadata.DLQStream && !req.Local
 	wantsLetters := req.Stream != metadata.RejectedStream
-	if req.Stream == metadata.DLQStream || req.Stream == metadata.RejectedStream {
+	if isQueue(req.Stream) {
+		if req.Partition > 0 {
+			return response, errWholeQueue(req.Stream)
+		}
 		req.Stream = ""
 		req.Partition = api.AllPartitions
 	}

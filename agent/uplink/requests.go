@@ -30,6 +30,9 @@ func (u *Upstream) HandleRequests(server *admin.Server) {
 
 // selected returns the partitions that an admin request selects.
 func (u *Upstream) selected(stream string, partition int32) (ids []metadata.PartitionID, err error) {
+	if isQueue(stream) {
+		return nil, errWholeQueue(stream)
+	}
 	known := false
 	for _, c := range u.streams() {
 		if stream != "" && c.Name != stream && metadata.Origin(c.Name) != stream { // a stream includes its orphaned logs
@@ -201,7 +204,7 @@ func (u *Upstream) SkipDrain(ctx context.Context, req api.SkipRequest) (api.Skip
 	if req.To < api.SkipToEnd {
 		return api.SkipResponse{}, fault.Invalid.Errorf("no such offset: %d", req.To)
 	}
-	if req.Stream == metadata.DLQStream || req.Stream == metadata.RejectedStream {
+	if isQueue(req.Stream) {
 		return u.skipKept(ctx, req)
 	}
 	p := metadata.PartitionID{Stream: req.Stream, Partition: req.Partition}

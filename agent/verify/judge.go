@@ -208,7 +208,7 @@ func (s *Site) explainOmission(reason status.OmissionReason, records int64) (Kin
 func (s *Site) explainDeadLetters(records int64) (Kind, string) {
 	switch {
 	case s.hasDeadLetters:
-		return Unknown, "rejected by Kafka; `cistern drain retry` sends the dead-letter queue again"
+		return Unknown, "rejected by Kafka; `cistern drain retry cistern.dlq` sends it again"
 	case records > s.deletedDeadLetters:
 		return Unknown, "rejected by Kafka, and in no dead-letter queue that the site reports"
 	}

@@ -171,7 +171,7 @@ func (c *conn) deferAck(d *destination, seq uint64, err error) {
 func (c *conn) shouldResend(p metadata.PartitionID, cause error) bool {
 	// A resend of a message that can't be kept would fail too. The client can go on with its other topics, or is stuck in silence.
 	if _, lacksSpace := cause.(*noSpaceToKeep); lacksSpace || p == nowhere {
-		c.s.problems.prolong(problem.MessagesRejected, c.client, c.user, c.address())
+		c.s.problems.prolong(problem.MessagesWithheld, c.client, c.user, c.address())
 		return lacksSpace && (c.hasOutdatedRejection() || c.canKeep())
 	}
 	if !c.usedLocally.Load() || !errors.Is(cause, ingest.ErrFull) {

@@ -249,7 +249,11 @@ func (m *unstoredMessage) run(t *testing.T, v packet.Version, qos byte, want fat
 	if m.reason == "" {
 		return
 	}
-	g.expectProblem(problem.Problem{Kind: problem.MessagesRejected, Client: "press-7", Reason: "... " + m.reason, Count: 1})
+	kind := problem.MessagesRejected
+	if want == fateWithheld {
+		kind = problem.MessagesWithheld
+	}
+	g.expectProblem(problem.Problem{Kind: kind, Client: "press-7", Reason: "... " + m.reason, Count: 1})
 	if reason := g.wantProblem().Reason; strings.Contains(reason, "no acknowledgment") != (want == fateWithheld) {
 		t.Errorf("got the reason %q, want it to mention a missing acknowledgment only if the message is withheld", reason)
 	}
@@ -352,7 +356,7 @@ func TestWithheldMessageStaysReported(t *testing.T) {
 		c.publish("plant/picture", qos, 1, withPayload(make([]byte, MaxPacketBytes)))
 		time.Sleep(3 * problemExpiry)
 		c.expectSilence()
-		g.expectProblem(problem.Problem{Kind: problem.MessagesRejected, Client: "camera", User: "adam", Topic: "plant/picture", Reason: "... it is too large to be kept", Count: 1})
+		g.expectProblem(problem.Problem{Kind: problem.MessagesWithheld, Client: "camera", User: "adam", Topic: "plant/picture", Reason: "... it is too large to be kept", Count: 1})
 
 		c.publish("plant/picture", qos, 2, payload("small"))
 		c.expectAckOf(ackTypes[qos], 2)
@@ -452,7 +456,7 @@ func TestNoSpaceToKeep(t *testing.T) {
 			c.publish("plant/a", qos, 9, payload("allowed"))
 			c.expectAckOf(ackTypes[qos], 9)
 			time.Sleep(2 * problemExpiry)
-			g.expectProblem(problem.Problem{Kind: problem.MessagesRejected, Client: "heavy", Reason: "... there is no space to keep it", Count: 3})
+			g.expectProblem(problem.Problem{Kind: problem.MessagesWithheld, Client: "heavy", Reason: "... there is no space to keep it", Count: 2})
 			g.connect(packet.V311, "light", asUser("eve")).publishAcked("plant/secret", 1, payload("neighbor"))
 			time.Sleep(30*testResendDelay + testResendDelay/2)
 			c.expectSilence()

@@ -151,7 +151,11 @@ func TestRejectedMessagesAreReported(t *testing.T) {
 				c := g.connect(v, "logger", func(p *packet.Connect) { p.HasUserName, p.UserName = true, []byte("adam") })
 				p := packet.Publish{Topic: []byte(test.topic), QoS: 1, PacketID: 1, Payload: make([]byte, test.bytes)}
 				c.nc.Write(p.AppendTo(nil, c.v)) // fails if the connection is closed first
-				g.expectProblem(problem.Problem{Kind: problem.MessagesRejected, Client: "logger", User: "adam", Topic: test.topic, Count: 1, Reason: "... " + test.reason})
+				kind := problem.MessagesRejected
+				if v == packet.V311 && name == "too large" { // the others close the connection, or get an ack
+					kind = problem.MessagesWithheld
+				}
+				g.expectProblem(problem.Problem{Kind: kind, Client: "logger", User: "adam", Topic: test.topic, Count: 1, Reason: "... " + test.reason})
 			})
 		}
 	}

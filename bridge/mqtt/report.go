@@ -92,12 +92,13 @@ func (c *conn) logUnstored(topic string, err error) {
 
 // reportRejectedMessage logs and reports a message that can't be stored in its stream.
 func (c *conn) reportRejectedMessage(topic []byte, err error) {
-	reason := reasonText(err)
+	kind, reason := problem.MessagesRejected, reasonText(err)
 	if withheld, ok := errors.AsType[withheldError](err); ok {
+		kind = problem.MessagesWithheld
 		reason = problem.Withheld(reason, withheld.because)
 	}
 	c.s.limiter.Warn("mqtt: message rejected", "client", c.client, "topic", displayName(topic), "reason", reason)
-	c.report(problem.Problem{Kind: problem.MessagesRejected, Topic: displayName(topic), Reason: reason, Denied: errors.Is(err, errDenied)})
+	c.report(problem.Problem{Kind: kind, Topic: displayName(topic), Reason: reason, Denied: errors.Is(err, errDenied)})
 }
 
 // reportSharedID reports that the devices behind c and its successor use the same client ID. successor is nil

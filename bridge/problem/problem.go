@@ -37,6 +37,7 @@ const (
 	QuotaExceeded    = "quota_exceeded"
 	ClientIDShared   = "client_id_shared"
 	MessagesRejected = "messages_rejected"
+	MessagesWithheld = "messages_withheld" // rejected, and not answered; its own kind, so that it is not crowded out
 
 	SubscriptionsRejected = "subscriptions_rejected"
 	BridgeLoop            = "bridge_loop"

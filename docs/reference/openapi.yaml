@@ -1625,9 +1625,12 @@ components:
       description: RejectedRetry is the result of a retry of rejected messages.
       properties:
         left:
-          description: still rejected
+          description: still rejected, or not selected
           format: int64
           type: integer
+        problem:
+          description: why it has to wait, if this gateway knows
+          type: string
         reason:
           description: the topic, sender and reason of one of those
           type: string

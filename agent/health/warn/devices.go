@@ -17,7 +17,7 @@ func (c *check) checkDevices() {
 	c.when(c.RetainedError != "", api.QuotaExceeded, "In the last day, %s. Delete retained messages with `mosquitto_pub -h GATEWAY -r -n -t TOPIC`.", c.RetainedError)
 	c.when(c.RetainedInMemory, api.TaskFailed, "Some retained messages are only in memory, because no copy can be written. Free up space before you stop the gateway.")
 	c.when(c.Rejected != nil, api.RequestsRejected, "The site keeps %s. `cistern tail --stream cistern.rejected --from beginning` shows them, "+
-		"`cistern drain retry` sends those that are allowed by then, and `cistern drain skip cistern.rejected --to end` deletes them.", c.Rejected)
+		"`cistern drain retry cistern.rejected` sends those that are allowed by then, and `cistern drain skip cistern.rejected --to end` deletes them.", c.Rejected)
 	for i := range c.MQTT.Problems {
 		p := &c.MQTT.Problems[i]
 		f := c.checkProblem(p)
@@ -54,6 +54,8 @@ func (c *check) checkProblem(p *problem.Problem) *finding {
 		return c.raise(api.RequestsRejected, "The gateway denied a subscription by %s: %s.", who, p.Reason)
 	case problem.MessagesRejected:
 		return c.raise(unlessOver(api.RequestsRejected), "The gateway rejected %s from %s: %s.", human.Plural(p.Count, "message"), who, p.Reason)
+	case problem.MessagesWithheld:
+		return c.raise(unlessOver(api.RequestsRejected), "The gateway could not keep %s from %s: %s.", human.Plural(p.Count, "message"), who, p.Reason)
 	case problem.KafkaRequestRejected:
 		return c.raise(unlessOver(api.RequestsRejected), "The gateway rejected a request from %s: %s. Configure the client for Kafka 2.8.", who, p.Reason)
 	case problem.QuotaExceeded, problem.DevicesLimited:

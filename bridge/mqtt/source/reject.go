@@ -135,11 +135,15 @@ func (c *connection) withhold(m *inbound, rejectErr error, because string) {
 
 // reject counts and reports a message that can't be stored in its stream.
 func (c *connection) reject(m *inbound, reason string) {
+	kind := problem.MessagesRejected
+	if m.isWithheld && m.QoS > 0 {
+		kind = problem.MessagesWithheld
+	}
 	c.state.rejected.Add(1)
 	text := fmt.Sprintf("message on topic %.100q: %s", m.Topic, reason) // the size is omitted, since a large payload has been truncated
 	c.state.set(func(s *status.BridgeInbound) { s.LastRejected = text })
 	c.rejected.Warn("a message was rejected", "message", text)
 	if c.config.Report != nil {
-		c.config.Report(problem.Problem{Kind: problem.MessagesRejected, Client: "bridge " + c.config.Name, Topic: string(m.Topic), Reason: reason})
+		c.config.Report(problem.Problem{Kind: kind, Client: "bridge " + c.config.Name, Topic: string(m.Topic), Reason: reason})
 	}
 }

@@ -155,6 +155,9 @@ func (b *bridgeTest) expectRejected(topic, reason string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	want := []problem.Problem{{Kind: problem.MessagesRejected, Client: "bridge cloud", Topic: topic, Reason: reason}}
+	if strings.Contains(reason, notAcknowledged) {
+		want[0].Kind = problem.MessagesWithheld
+	}
 	if diff := cmp.Diff(want, b.problems); diff != "" {
 		b.t.Errorf("problems (-want +got):\n%s", diff)
 	}

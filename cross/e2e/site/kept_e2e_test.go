@@ -307,7 +307,7 @@ func TestFloodOfRejectedMessages(t *testing.T) {
 		}, "the end of the flood's PUBACKs")
 		awaitState(t, a, "a warning that names the flood", func(d *api.Document) bool {
 			return slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool {
-				return w.Code == api.QuotaExceeded && strings.Contains(w.Detail, flood.ClientID)
+				return w.Code == api.RequestsRejected && strings.Contains(w.Detail, "could not keep") && strings.Contains(w.Detail, flood.ClientID)
 			})
 		})
 		for _, g := range s.Gateways {
