@@ -93,6 +93,19 @@ func TestLargeMessagesOnSite(t *testing.T) {
 	}
 }
 
+// The share of the rejected messages follows the gateway with the smallest store.
+func TestShareFollowsSmallestStore(t *testing.T) {
+	t.Parallel()
+	g := startSite(t, func(*config.Config) {})
+	defer g.g0.removeG1(t)
+	g.g0.reject(t, "plant/a", []byte("1"))
+	await.NoError(t, g.site.Replicated.Gossip.UpdateMeta(func(m *gossip.Meta) { m.StoreBytes = 8 << 20 }))
+	await.True(t, func() bool {
+		rejected := g.g0.Status().Rejected
+		return rejected != nil && rejected.MaxBytes == 1<<20
+	}, "g0 to take an eighth of g1's store")
+}
+
 // Every record that ingest accepts fits in a segment. The smallest segments hold any record of a stream that
 // drains.
 func TestLargestRecordFitsSegment(t *testing.T) {

@@ -35,7 +35,7 @@ const (
 
 var drills = []drill{
 	{name: "no failure", inject: doNothing, lasts: 15 * time.Second, isHarmless: true,
-		gossips: []string{"Address", "Zone", "Version", "SiteID", "BootstrapExpect", "Incarnation", "Uplink", "DiskFree", "SegmentBytes", "Keys", "RareHeartbeats"}},
+		gossips: []string{"Address", "Zone", "Version", "SiteID", "BootstrapExpect", "Incarnation", "Uplink", "DiskFree", "SegmentBytes", "StoreBytes", "Keys", "RareHeartbeats"}},
 	{name: "no traffic", inject: (*site).checkIdleTraffic, isIdle: true, isHarmless: true, onlyReference: true,
 		gossips: []string{"Idle"}},
 	{name: "short pauses", inject: (*site).pauseBriefly, isHarmless: true, onlyReference: true,
