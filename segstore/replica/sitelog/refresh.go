@@ -26,10 +26,11 @@ const refreshTimeout = 2 * time.Second
 // behind. If there is no such follower either, the high watermark is left unchanged, since a stale read is
 // better for devices than none at all. The channel is always closed within four times refreshTimeout.
 func (l *Log) Refresh() <-chan struct{} {
-	if l.isCurrent() {
+	switch {
+	case l.isJustBack():
+	case l.isCurrent():
 		return nil
-	}
-	if len(l.refreshSources()) == 0 {
+	case len(l.refreshSources()) == 0:
 		l.forgetRemoteEnd()
 		return nil
 	}
@@ -73,6 +74,13 @@ func (l *Log) isCurrent() bool {
 	return l.inSync && l.log.EndOffset() <= hw
 }
 
+// isJustBack reports whether this gateway reaches its site again after a recent lapse. Its metadata may still say that it leads
+// or is in sync, while the others acknowledge records without it.
+func (l *Log) isJustBack() bool {
+	_, isRecent := l.cfg.Replicas.LastLapse()
+	return isRecent && !l.isOnlyReplica() && l.VerifiedUntil().After(time.Now())
+}
+
 // refreshSources returns the responsive gateways that may know a newer high watermark than this one. That is
 // the leader if possible, and otherwise the in-sync followers.
 func (l *Log) refreshSources() []metadata.NodeID {
@@ -101,6 +109,11 @@ func (l *Log) runRefreshes(ctx context.Context) {
 		l.mu.Unlock()
 		if done == nil {
 			return
+		}
+		if l.isJustBack() {
+			askAll, cancel := context.WithTimeout(ctx, verifyTimeout)
+			_, _ = l.cfg.Replicas.ReadIndex(askAll, l.id, l.advanceTo) // after a failure, the metadata is all there is
+			cancel()
 		}
 		refreshed := l.refreshFromAny(ctx, l.refreshSources())
 		if !refreshed {

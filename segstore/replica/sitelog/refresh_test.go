@@ -135,6 +135,35 @@ func TestVerifyAfterCut(t *testing.T) {
 	}
 }
 
+// A gateway is back and verified, but its metadata is still that from before the cut. The others acknowledge another record.
+func TestRefreshAfterCut(t *testing.T) {
+	for _, isLeader := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			site, p := newSite(t, 3, 1, 3)
+			site.produce(p, 1)
+			stale, other := site.state(p).Leader, site.state(p).Leader%3+1
+			if !isLeader {
+				stale, other = other, stale
+			}
+			g, log := site.Gateways[stale-1], site.open(stale, p)
+			site.Cut(g)
+			g.Replicas.SetCutOff(true)
+			site.Decide()
+			site.ReconnectUninformed(g)
+			g.Replicas.SetCutOff(false)
+			<-log.Verify() // it has missed nothing so far
+			site.produceAt(other, p, 1)
+			if !log.VerifiedUntil().After(time.Now()) {
+				t.Fatalf("leader=%t: not verified", isLeader)
+			}
+			refresh(log)
+			if hw := log.HighWatermark(); hw != site.next {
+				t.Errorf("leader=%t: high watermark %d, want %d", isLeader, hw, site.next)
+			}
+		})
+	}
+}
+
 // The other gateway responds only after the callers of Verify have gone on, as it does over a slow link.
 func TestVerifyTakesLateResponse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -239,6 +239,13 @@ func (s *Site) Reconnect(g *Gateway) {
 	s.apply(g)
 }
 
+// ReconnectUninformed is like Reconnect, but leaves the gateway with its old metadata until the next change.
+func (s *Site) ReconnectUninformed(g *Gateway) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	g.cut = false
+}
+
 // Heal reverses a Cut.
 func (s *Site) Heal(g *Gateway) {
 	s.Reconnect(g)
