@@ -88,7 +88,9 @@ type RetryRequest struct {
 
 // Selects reports whether the request applies to a partition.
 func (r *RetryRequest) Selects(p metadata.PartitionID) bool {
-	return (r.Stream == "" || r.Stream == p.Stream) && (r.Partition == AllPartitions || r.Partition == p.Partition)
+	selectsStream := r.Stream == "" || r.Stream == p.Stream
+	selectsPartition := r.Partition == AllPartitions || r.Partition == p.Partition
+	return selectsStream && selectsPartition
 }
 
 // RetryResponse is the result of a RetryRequest.

@@ -415,23 +415,23 @@ func (k *fakeKeeper) HasSpace(_ quota.Principal, client string) bool {
 	return !isFull
 }
 
-// mendedACL is like noSecrets until mend is called, and then allows everything.
-type mendedACL struct {
+// correctedACL is like noSecrets until correct is called, and then allows everything.
+type correctedACL struct {
 	noSecrets
-	accounts directory
-	isMended atomic.Bool
+	accounts    directory
+	isCorrected atomic.Bool
 }
 
-func (a *mendedACL) use(c *setup) { c.Auth, c.Access, c.Accounts = anyUser{}, a, &a.accounts }
+func (a *correctedACL) use(c *setup) { c.Auth, c.Access, c.Accounts = anyUser{}, a, &a.accounts }
 
-func (a *mendedACL) Permissions(string, string) auth.Permissions { return a }
+func (a *correctedACL) Permissions(string, string) auth.Permissions { return a }
 
-func (a *mendedACL) MayPublish(topic string) bool {
-	return a.isMended.Load() || a.noSecrets.MayPublish(topic)
+func (a *correctedACL) MayPublish(topic string) bool {
+	return a.isCorrected.Load() || a.noSecrets.MayPublish(topic)
 }
 
-func (a *mendedACL) mend() {
-	a.isMended.Store(true)
+func (a *correctedACL) correct() {
+	a.isCorrected.Store(true)
 	a.accounts.revision.Add(1)
 }
 
@@ -439,14 +439,14 @@ func (a *mendedACL) mend() {
 // connection is closed, and no newer message overtakes the unacknowledged ones.
 func TestNoSpaceToKeep(t *testing.T) {
 	for name, tc := range map[string]struct {
-		remedy     func(*fakeKeeper, *mendedACL)
+		remedy     func(*fakeKeeper, *correctedACL)
 		kept, mqtt []string
 	}{
-		"space is freed": {func(k *fakeKeeper, _ *mendedACL) { k.full.Clear() }, []string{"neighbor", "1", "2", "3"}, []string{"allowed"}},
-		"ACL is mended":  {func(_ *fakeKeeper, a *mendedACL) { a.mend() }, []string{"neighbor"}, []string{"allowed", "1", "2", "3"}},
+		"space is freed":   {func(k *fakeKeeper, _ *correctedACL) { k.full.Clear() }, []string{"neighbor", "1", "2", "3"}, []string{"allowed"}},
+		"ACL is corrected": {func(_ *fakeKeeper, a *correctedACL) { a.correct() }, []string{"neighbor"}, []string{"allowed", "1", "2", "3"}},
 	} {
 		forReliableQoS(t, name, func(t *testing.T, qos byte) {
-			keeper, access := &fakeKeeper{}, &mendedACL{}
+			keeper, access := &fakeKeeper{}, &correctedACL{}
 			keeper.full.Store("heavy", true)
 			g := autoCommit(startPlant(t, access.use, func(c *setup) { c.Keeper = keeper }))
 			c, _ := g.resume(packet.V311, "heavy", asUser("adam"))
@@ -557,7 +557,7 @@ func withAnyUser(c *setup) { c.Auth = anyUser{} }
 func TestReadmitJudgesAgain(t *testing.T) {
 	unverified := func(l Listener) *listener { return &listener{config: l, anonymous: true, ignoresPasswords: true} }
 	serverACL := func(c *setup) { c.Access = userACL{} }
-	ownACL := func(c *setup) { c.Access, c.ListenerAccess = &mendedACL{}, map[string]auth.Access{"own": userACL{}} }
+	ownACL := func(c *setup) { c.Access, c.ListenerAccess = &correctedACL{}, map[string]auth.Access{"own": userACL{}} }
 	onlyOwnACL := func(c *setup) { c.ListenerAccess = map[string]auth.Access{"own": userACL{}} }
 	keptBy0100 := func(publishedSize int) func(*batch.Record) {
 		return func(r *batch.Record) {
@@ -691,7 +691,7 @@ func TestReadmittedRecord(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				access := &mendedACL{}
+				access := &correctedACL{}
 				tc.route.Filter, tc.route.Stream, tc.route.Acks = "#", "mqtt", metadata.AcksAll
 				g := autoCommit(startPlant(t, access.use, func(c *setup) {
 					c.RouteList, c.SiteName = []record.Route{tc.route}, "mill"
@@ -711,7 +711,7 @@ func TestReadmittedRecord(t *testing.T) {
 				published := time.Now().UnixMilli()
 				publish(keepSession) // which numbers a QoS 2 message
 				time.Sleep(time.Hour)
-				access.mend()
+				access.correct()
 				publish()
 
 				kept := g.wantKept(t, 1)[0]
@@ -754,7 +754,7 @@ func TestReadmittedRecordOmitsUnverifiedName(t *testing.T) {
 func TestReadmittedMessageIsNotPublished(t *testing.T) {
 	for qos := range byte(3) {
 		synctest.Test(t, func(t *testing.T) {
-			access := &mendedACL{}
+			access := &correctedACL{}
 			g := autoCommit(startPlant(t, withRetained, access.use))
 			panel := g.connect(packet.V311, "panel", asUser("eve"))
 			panel.subscribe("#", 1)
@@ -764,7 +764,7 @@ func TestReadmittedMessageIsNotPublished(t *testing.T) {
 				c.expectAckOf(ackTypes[qos], 1)
 			}
 			panel.wantOnly()
-			access.mend()
+			access.correct()
 			c.publishAcked("plant/secret", 2, retain, payload("new"))
 
 			p, r, err := g.NewJudge().Readmit(&g.wantKept(t, 1)[0], "retry-1")

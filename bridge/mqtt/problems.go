@@ -54,6 +54,10 @@ func NewProblems(set *metrics.Set, log *slog.Logger) *Problems {
 
 // Report records a problem.
 func (p *Problems) Report(t problem.Problem) {
+	if t.IsOngoing {
+		p.prolong(t.Kind, t.Client, t.User, t.Address)
+		return
+	}
 	if t.Kind == problem.QuotaExceeded {
 		p.quotaExceeded.Inc()
 		p.limiter.Warn("mqtt: limit reached; throttling or evicting the user or address that uses the most", "user", displayName(t.User), "address", t.Address, "reason", t.Reason)

@@ -135,6 +135,22 @@ func TestBusyServerIsReported(t *testing.T) {
 	})
 }
 
+// A problem that is reported as ongoing outlives its expiry, and keeps its count and reason.
+func TestOngoingProblem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := start(t, inMemory)
+		withheld := problem.Problem{Kind: problem.MessagesWithheld, Client: "bridge cloud", Reason: problem.TooLargeToKeep, Count: 1}
+		g.problems.Report(withheld)
+		for range 4 {
+			time.Sleep(problemExpiry / 2)
+			g.problems.Report(problem.Problem{Kind: withheld.Kind, Client: withheld.Client, IsOngoing: true})
+		}
+		g.expectProblem(withheld)
+		time.Sleep(problemExpiry + time.Second)
+		g.expectNoProblem()
+	})
+}
+
 func TestRejectedMessagesAreReported(t *testing.T) {
 	for name, test := range map[string]struct {
 		topic  string

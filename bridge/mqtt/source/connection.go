@@ -62,7 +62,8 @@ type connection struct {
 	// closing, so that the sink can go on.
 	overflowed atomic.Bool
 
-	reserveErr error // see reserve; only feed uses it
+	reserveErr    error // see reserve; only feed uses it
+	firstWithheld sync.Once
 
 	// ctx is canceled when the connection closes, with the reason as its cause. No message is added to the
 	// window or appended after that.

@@ -100,7 +100,7 @@ func (c *connection) keep(m *inbound, rejectErr error, seq uint64) error {
 
 var errSpaceToKeep = errors.New("reconnecting, so that the broker resends the rejected messages that could not be kept")
 
-// spaceInterval is how often a connection that has withheld acknowledgments checks for space.
+// spaceInterval is how often a connection that has withheld acknowledgments checks for space, and reports that.
 const spaceInterval = 5 * time.Second
 
 // reserve reserves the space for a rejected message. Once that has failed, it fails for the rest of the connection, to keep them
@@ -129,8 +129,17 @@ func (c *connection) withhold(m *inbound, rejectErr error, because string) {
 	reason := rejectErr.Error()
 	if m.QoS > 0 {
 		reason = problem.Withheld(reason, because)
+		c.firstWithheld.Do(func() { go c.keepReporting() })
 	}
 	c.reject(m, reason)
+}
+
+// keepReporting keeps withheld messages in the status until the connection ends. Each takes one of the broker's places for
+// messages in flight, and once those are gone, the bridge receives nothing that could cause another report.
+func (c *connection) keepReporting() {
+	for c.config.Report != nil && retry.Sleep(c.ctx, spaceInterval) == nil {
+		c.config.Report(problem.Problem{Kind: problem.MessagesWithheld, Client: "bridge " + c.config.Name, IsOngoing: true})
+	}
 }
 
 // reject counts and reports a message that can't be stored in its stream.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -157,8 +158,9 @@ func (b *bridgeTest) expectRejected(topic, reason string) {
 	want := []problem.Problem{{Kind: problem.MessagesRejected, Client: "bridge cloud", Topic: topic, Reason: reason}}
 	if strings.Contains(reason, notAcknowledged) {
 		want[0].Kind = problem.MessagesWithheld
+		want = append(want, problem.Problem{Kind: problem.MessagesWithheld, Client: "bridge cloud", IsOngoing: true})
 	}
-	if diff := cmp.Diff(want, b.problems); diff != "" {
+	if diff := cmp.Diff(want, slices.Compact(slices.Clone(b.problems))); diff != "" {
 		b.t.Errorf("problems (-want +got):\n%s", diff)
 	}
 }
