@@ -69,8 +69,8 @@ lint: export GOLANGCI_LINT_CACHE ?= $(HOME)/.cache/golangci-lint$(CURDIR)
 lint: ## golangci-lint, including formatting
 	set -e; for module in $(MODULES); do (cd $$module && $(GOLANGCI_LINT) run); done
 
-docs: ## regenerate the generated pages in docs/reference and the golden file of status messages; list new stored fields
-	$(GO) test -count=1 -run '^Test(OptionsDoc|CLIDoc|WarningsDoc|MetricsDoc|Messages|OpenAPIDoc|StoredFields)$$' ./agent/admin ./agent/config ./agent/cli ./agent/api ./agent/fleet ./agent ./cross/lint -update
+docs: ## regenerate the generated pages in docs/reference and the golden files of status messages; list new stored fields
+	$(GO) test -count=1 -run '^Test(OptionsDoc|CLIDoc|WarningsDoc|MetricsDoc|Messages|Doubts|OpenAPIDoc|StoredFields)$$' ./agent/admin ./agent/config ./agent/cli ./agent/api ./agent/fleet ./agent/verify ./agent ./cross/lint -update
 
 images: build ## retake the pictures in docs/images, the README's from a run of the playground (chromium, ffmpeg, fonts-inter)
 	$(GO) build -o build/ ./cross/demo/playground

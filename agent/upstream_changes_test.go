@@ -18,6 +18,7 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/check"
 	"cistern/agent/config"
+	"cistern/agent/health/digest"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/preflight"
 	"cistern/bridge/record"
@@ -309,7 +310,7 @@ func (a *Agent) leftBehind() (records int64, isIncomplete bool) {
 	for _, b := range d.Uplink.LeftBehind {
 		records += b.To - b.From
 	}
-	return records, d.Delivery.LacksEarlier
+	return records, digest.NewReport(d, 0).Delivery.LacksEarlier
 }
 
 func awaitLeftBehind(t *testing.T, want int64, wantIncomplete bool, gateways ...*Agent) {
@@ -441,6 +442,22 @@ func TestClusterIsReplaced(t *testing.T) {
 		_, err := g.replay(t.Context(), previous)
 		await.NoError(t, err)
 		k.awaitRecords("mqtt", 3)
+	})
+	t.Run("switched, and dismissed", func(t *testing.T) {
+		_, g := start(t)
+		g.restart(newManagedKafka(t, "b").uplink())
+		awaitLeftBehind(t, 2, false, g.Agent)
+		if doubts := digest.Doubts(g.Status()); !api.HasDoubt(doubts, api.DoubtClusterSwitched) {
+			t.Errorf("got the doubts %+v, want the switch", doubts)
+		}
+		listed, err := g.reporter.Dismiss(t.Context(), api.DismissRequest{DryRun: true})
+		if err != nil || len(listed.Warnings) != 1 {
+			t.Fatalf("got %+v, %v; want the note, since the command dismisses nothing otherwise", listed, err)
+		}
+		await.True(t, func() bool {
+			_, err := g.reporter.Dismiss(t.Context(), api.DismissRequest{})
+			return err == nil && len(digest.Doubts(g.Status())) == 0
+		}, "the doubt to end")
 	})
 	t.Run("site", func(t *testing.T) {
 		t.Parallel()

@@ -18,6 +18,8 @@ type Subject struct {
 	About  []string `json:"about,omitempty"`  // gateways in the site, possibly including the one that raised the warning
 	Device string   `json:"device,omitempty"` // client id, if the warning is about a single device
 	User   string   `json:"user,omitempty"`   // the device's user
+
+	WrongPassword bool `json:"wrong_password,omitempty"` // the devices have an unknown user or a wrong password
 }
 
 // Healthy reports whether no warning has the severity Failing.

@@ -8,9 +8,9 @@ type Durability struct {
 	FewCopies int64 `json:"few_copies,omitempty"` // records with fewer copies than configured
 	OneCopy   int64 `json:"one_copy,omitempty"`   // how many of those exist only on this gateway
 
-	// Several gateways may count the same records here.
+	// Several gateways may count the same records here. The first two are totals of Report.Doubts.
 	Lost             int64 `json:"lost,omitempty"`              // lost and not dismissed, on the gateway that lost the most; replicas may differ slightly
-	MaybeLost        Bound `json:"maybe_lost,omitzero"`         // their only disk was replaced, or an unclean election left them behind
+	MaybeLost        Bound `json:"maybe_lost,omitzero"`         // their only disk or their Kafka cluster was replaced, or an unclean election left them behind
 	Unavailable      Bound `json:"unavailable,omitzero"`        // they exist only on gateways that are offline
 	MaybeUnavailable bool  `json:"maybe_unavailable,omitempty"` // an unreachable gateway may hold records that this one does not know about
 
@@ -25,6 +25,12 @@ type Durability struct {
 type Bound struct {
 	Records int64 `json:"records,omitempty"`
 	Unknown bool  `json:"unknown,omitempty"` // there may be any number in addition to Records
+}
+
+// Add adds records to b. 0 stands for an unknown number.
+func (b *Bound) Add(records int64) {
+	b.Records += records
+	b.Unknown = b.Unknown || records == 0
 }
 
 func (b Bound) max(o Bound) Bound {

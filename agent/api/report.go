@@ -22,6 +22,7 @@ const (
 	MaxLedgerBytes    = 36 << 10 // of the JSON of Delivery.Logs, not counting the last one
 	MaxReportStreams  = 32
 	MaxReportWarnings = 8
+	MaxReportDoubts   = 128 // more than any gateway sends
 	MaxReportDetail   = 400 // bytes of a warning's detail
 	MaxReportName     = 32  // bytes of the device and the user in a Subject
 	MaxNameBytes      = 255 // of a site, a gateway, or a name in a ledger; reports with longer ones are ignored
@@ -49,6 +50,7 @@ type Report struct {
 	SiteOnly       []string       `json:"site_only,omitempty"`    // streams that are never sent upstream; at most MaxReportStreams
 	Durability     Durability     `json:"durability,omitzero"`
 	Delivery       Delivery       `json:"delivery,omitzero"`
+	Doubts         []Doubt        `json:"doubts,omitempty"`
 	Rates          Rates          `json:"rates"`
 	Counters       Counters       `json:"counters"`
 	Uplink         string         `json:"uplink"`                    // as in status.Uplink.State
@@ -95,11 +97,11 @@ type Delivery struct {
 	DrainedUpTo time.Time `json:"drained_up_to,omitzero"`
 	Members     int       `json:"members,omitempty"` // number of gateways in the site; 0 if standalone
 
-	// LacksEarlier means that the cluster was replaced unexpectedly, and lacks records; see status.LeftBehind.
-	LacksEarlier bool `json:"lacks_earlier,omitempty"`
+	// These say whether Report.Doubts has the causes cluster_replaced, rejected and dead_letters.
+	LacksEarlier   bool `json:"lacks_earlier,omitempty"`
+	HasRejected    bool `json:"has_rejected,omitempty"`
+	HasDeadLetters bool `json:"has_dead_letters,omitempty"`
 
-	HasRejected        bool  `json:"has_rejected,omitempty"` // the site keeps messages that may still be sent
-	HasDeadLetters     bool  `json:"has_dead_letters,omitempty"`
 	DeletedDeadLetters int64 `json:"deleted_dead_letters,omitempty"` // by operators, since the data directory was created
 
 	Logs     []status.Ledger `json:"logs,omitempty"`      // of all logs that have ever had a record

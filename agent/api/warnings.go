@@ -56,13 +56,12 @@ const (
 	AreaFleet   Area = "fleet"
 )
 
-// Effect is what a warning means for messages. It is zero if they are at most delayed.
+// Effect is what a warning means for messages. It is zero if they are at most delayed, or if a Doubt says it.
 type Effect int
 
 // Effects.
 const (
-	EffectLost        Effect = iota + 1 // acknowledged messages are proven to be lost
-	EffectMaybeLost                     // acknowledged messages may be lost
+	EffectMaybeLost   Effect = iota + 1 // acknowledged messages may be lost
 	EffectRejects                       // this gateway does not accept messages; the others may
 	EffectUnavailable                   // acknowledged messages can't be read at present
 	EffectUnknown                       // it may hide any other effect
@@ -116,6 +115,7 @@ const (
 	GatewayUnresponsive  Code = "GATEWAY_UNRESPONSIVE"
 	RecordsLost          Code = "RECORDS_LOST"
 	RecordsMaybeLost     Code = "RECORDS_MAYBE_LOST"
+	DiskMissing          Code = "DISK_MISSING"
 	DataVolatile         Code = "DATA_VOLATILE"
 	AssertionFailed      Code = "ASSERTION_FAILED"
 	ReportsUnread        Code = "REPORTS_UNREAD"
@@ -159,6 +159,11 @@ const (
 	SetupAdvice          Code = "SETUP_ADVICE"
 )
 
+// WrongPassword is the text of DevicesRejected if Subject.WrongPassword is set. For any other cause, its command would
+// only lock more devices out.
+var WrongPassword = Warning{DevicesRejected, Warn, "devices are rejected",
+	"If the device belongs here, correct its user and password. If you have lost the password, set a new one, which locks out all who use the old one:", "cistern user add USER"}
+
 // Definitions lists all warnings, the most urgent first.
 var Definitions = []Definition{
 	{Warning: Warning{StoreFailed, Failing, "a disk has failed",
@@ -189,14 +194,17 @@ var Definitions = []Definition{
 		"Fix the reported cause. Until then, devices need another gateway or listener.", ""},
 		Area: AreaGateway, Private: true, One: "devices can't connect to %s"},
 	{Warning: Warning{GatewayUnresponsive, Failing, "a gateway is not reporting",
-		"Check the power, the network and the uplink. Acknowledged records stay on disk.", ""},
+		"Check the power, the network and the uplink. Keep the disk, which may hold a backlog.", ""},
 		Area: AreaSite, Effect: EffectUnknown, One: "%s is not reporting", Many: "%s are not reporting"},
 	{Warning: Warning{RecordsLost, Warn, "records are missing from the backlog",
-		"`cistern verify` lists them, on a gateway or with --brokers. If a disk lost them, replace it. This warning stays until you run:", "cistern dismiss"},
-		Area: AreaRecords, Effect: EffectLost, Dismissible: true},
+		"`cistern verify` lists them, on a gateway or with --brokers. If a disk lost them, replace it. The site does not count as complete until you run:", "cistern dismiss"},
+		Area: AreaRecords, Dismissible: true},
 	{Warning: Warning{RecordsMaybeLost, Warn, "some stored data is unaccounted for",
 		"Recover what you can first: see docs/guides/replace.md. If a disk is missing, start a gateway with it, or else repeat recent changes to users and ACLs. To accept what remains missing:", "cistern dismiss"},
-		Area: AreaRecords, Effect: EffectMaybeLost, Dismissible: true},
+		Area: AreaRecords, Dismissible: true},
+	{Warning: Warning{DiskMissing, Warn, "a previous disk may hold a backlog",
+		"If the disk can still be read, drain it: see docs/guides/replace.md, which also says how to accept the loss. If this is another gateway, give it its own name.", ""},
+		Area: AreaRecords, Effect: EffectMaybeLost},
 	{Warning: Warning{DataVolatile, Warn, "the data directory is temporary",
 		"Set data in [gateway] to a directory on a disk or a volume. Wait until the backlog is empty before you restart.", ""},
 		Area: AreaRecords, Effect: EffectMaybeLost, One: "the data directory of %s is temporary"},
@@ -255,7 +263,7 @@ var Definitions = []Definition{
 		"Replace the files with the new certificate and its key. New connections use it immediately, and existing ones stay open.", ""},
 		Area: AreaGateway},
 	{Warning: Warning{DevicesRejected, Warn, "devices are rejected",
-		"Correct the credentials or the TLS setup. A new password locks out all who use the old one:", "cistern user add USER"},
+		"Fix the reported cause, on the device or in the listener's config: see docs/troubleshooting.md.", ""},
 		Area: AreaDevices, Private: true, One: "%s is rejected"},
 	{Warning: Warning{RequestsRejected, Warn, "messages or subscriptions are denied",
 		"Correct the device, the ACL or the route.", ""},

@@ -126,6 +126,10 @@ func showVerified(b *strings.Builder, p colors, r *verify.Result) {
 }
 
 func showFinding(b *strings.Builder, f *verify.Finding, now time.Time) {
+	if f.Warning != "" {
+		writeLine(b, "%s: %s: %s", f.Kind, f.Warning, human.Printable(f.Reason))
+		return
+	}
 	subject := f.Log
 	if f.Records > 0 {
 		subject = fmt.Sprintf("%s of %s, %s", human.Plural(f.Records, "record"), f.Log, offsetsText(f))

@@ -9,23 +9,56 @@ import (
 
 // Completeness says how far a site has delivered its records, according to its reports.
 type Completeness struct {
-	// UpTo is a time such that every record that the site acknowledged before it has reached the upstream or was
-	// discarded. It is zero if no such time is known.
+	// UpTo is a time such that every record that the site acknowledged before it has reached the upstream, or an operator
+	// has accepted that it won't. It is zero if no such time is known.
 	UpTo time.Time `json:"complete_up_to,omitzero"`
 	// Note says why UpTo is zero, or why it stands still.
 	Note string `json:"complete_note,omitempty"`
+	// Doubts hold UpTo back until they are resolved or dismissed.
+	Doubts []api.Doubt `json:"doubts,omitempty"`
 }
 
-// completeness returns the earliest time among a site's gateways. One that has stopped reporting holds it back,
+// completeness returns how far a site is drained, but no further than its doubts allow.
+func completeness(now time.Time, gateways []Gateway) Completeness {
+	c := drained(now, gateways)
+	c.Doubts = doubtsOf(gateways).list()
+	if len(c.Doubts) == 0 {
+		return c
+	}
+	first := slices.MinFunc(c.Doubts, func(a, b api.Doubt) int { return a.Since.Compare(b.Since) })
+	c.Note = noteOf(&first)
+	if first.Since.Before(c.UpTo) {
+		c.UpTo = first.Since
+	}
+	return c
+}
+
+func noteOf(d *api.Doubt) string {
+	switch {
+	case d.Cause == api.DoubtDeadLetters:
+		return "the site has dead letters"
+	case d.Cause == api.DoubtRejected:
+		return "the site keeps rejected messages"
+	case d.Cause == api.DoubtClusterReplaced, d.Cause == api.DoubtClusterSwitched:
+		return "earlier records went to a previous Kafka cluster"
+	case d.Cause == api.DoubtStarting:
+		return "the site is starting"
+	case d.Certain:
+		return "records were lost"
+	}
+	return "records may be lost"
+}
+
+// drained returns the earliest time among a site's gateways. One that has stopped reporting holds it back,
 // because nobody knows what it has stored since.
-func completeness(now time.Time, gateways []Gateway) (c Completeness) {
+func drained(now time.Time, gateways []Gateway) (c Completeness) {
 	reporting := map[string]int{} // by Report.ID
 	for i := range gateways {
 		reporting[gateways[i].Report.ID]++
 	}
 	for i := range gateways {
 		g := &gateways[i]
-		own := g.completeness(now)
+		own := g.drained(now)
 		switch {
 		case own.UpTo.IsZero():
 			return own
@@ -41,16 +74,10 @@ func completeness(now time.Time, gateways []Gateway) (c Completeness) {
 	return c
 }
 
-func (g *Gateway) completeness(now time.Time) Completeness {
+func (g *Gateway) drained(now time.Time) Completeness {
 	r := g.Report
 	ahead := r.Time.Sub(now.Add(-time.Duration(g.SeenSeconds * float64(time.Second))))
 	switch {
-	case r.Delivery.HasDeadLetters:
-		return Completeness{Note: g.Name + " has dead letters"}
-	case r.Delivery.HasRejected:
-		return Completeness{Note: g.Name + " keeps rejected messages"}
-	case r.Delivery.LacksEarlier:
-		return Completeness{Note: "earlier records went to a previous Kafka cluster"}
 	case r.Clock == "unset" || ahead.Abs() > api.MaxClockError:
 		return Completeness{Note: "the clock of " + g.Name + " is wrong"}
 	case r.Delivery.DrainedUpTo.IsZero():
@@ -63,11 +90,15 @@ func (g *Gateway) completeness(now time.Time) Completeness {
 	return c
 }
 
-// addCompleteness sets that of each site. All gateways must have a report.
-func (v *View) addCompleteness() {
+// addCompleteness sets that of each site. All gateways must have a report. invalid lists the keys whose latest report
+// can't be read, and so may have any doubt.
+func (v *View) addCompleteness(invalid []Affected) {
 	byName := map[string]Completeness{}
 	for gateways := range bySite(v.Gateways) {
 		byName[gateways[0].Site] = completeness(v.Time, gateways)
+	}
+	for _, a := range invalid {
+		byName[a.Site] = Completeness{Note: "a report can't be read", Doubts: byName[a.Site].Doubts}
 	}
 	for i := range v.Sites {
 		v.Sites[i].Completeness = byName[v.Sites[i].Name]

@@ -27,9 +27,10 @@ func TestCompleteUpTo(t *testing.T) {
 		"fast clock":     {silence: time.Minute, edit: shiftClock(20 * time.Second), age: time.Minute},
 		"wrong clock":    {edit: shiftClock(time.Hour), age: -1, note: "the clock of b is wrong"},
 		"unset clock":    {edit: func(r *api.Report) { r.Clock = "unset" }, age: -1, note: "the clock of b is wrong"},
-		"dead letters":   {edit: func(r *api.Report) { r.Delivery.HasDeadLetters = true }, age: -1, note: "b has dead letters"},
-		"rejected":       {edit: func(r *api.Report) { r.Delivery.HasRejected = true }, age: -1, note: "b keeps rejected messages"},
+		"dead letters":   {edit: func(r *api.Report) { r.Delivery.HasDeadLetters = true }, age: -1, note: "the site has dead letters"},
+		"rejected":       {edit: func(r *api.Report) { r.Delivery.HasRejected = true }, age: -1, note: "the site keeps rejected messages"},
 		"new cluster":    {edit: func(r *api.Report) { r.Delivery.LacksEarlier = true }, age: -1, note: "earlier records went to a previous Kafka cluster"},
+		"unknown doubt":  {edit: func(r *api.Report) { r.Doubts = []api.Doubt{{Cause: "later"}} }, age: -1, note: "records may be lost"},
 		"third gateway":  {edit: func(r *api.Report) { r.Delivery.Members = 3 }, age: -1, note: "some gateways have not reported yet"},
 		"no time":        {edit: func(r *api.Report) { r.Delivery = api.Delivery{} }, age: -1, note: "b can't tell the age of its backlog"},
 	} {
@@ -54,6 +55,22 @@ func TestCompleteUpTo(t *testing.T) {
 		v.WriteMetrics(&metrics)
 		if line := fmt.Sprintf("cistern_complete_up_to_timestamp_seconds{site=\"s\"} %d\n", max(0, want.Unix())); !strings.Contains(metrics.String(), line) {
 			t.Errorf("%s: the metrics lack %q", name, line)
+		}
+	}
+}
+
+// The report that can't be read may be the one that lists a loss.
+func TestUnreadableReportHoldsItsSiteBack(t *testing.T) {
+	var f Fleet
+	for _, site := range []string{"a", "b"} {
+		r := report(site, "g1", 0)
+		r.Time, r.Delivery.DrainedUpTo = start, start
+		add(t, &f, r, 0)
+	}
+	f.Add("a/g2", []byte(`{"version": 9}`), start)
+	for _, s := range f.View(start, "").Sites {
+		if want := s.Name == "b"; s.UpTo.Equal(start) != want {
+			t.Errorf("site %s: got %+v, want it to be complete: %t", s.Name, s.Completeness, want)
 		}
 	}
 }

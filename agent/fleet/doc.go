@@ -14,6 +14,9 @@
 //     shortened details. This costs one request per gateway, and up to 5 s if one hangs.
 //   - The suggested command never removes a gateway, because an operator might run it for one that is only
 //     rebooting.
+//   - Only doubts (api.Doubt) say that records are lost, or hold a drained site back. They come from the reports,
+//     except for one that no gateway can know: that its name used to belong to another disk. Deleting the old report
+//     dismisses that one, because `cistern dismiss` at the site could not show what it accepts.
 //   - The history holds per-site sums, and nothing per stream or gateway. Otherwise it would need 600 MB for
 //     100,000 gateways.
 //   - The devices and rates of a gateway that is not reporting are kept apart from the totals ([LastKnown]): its

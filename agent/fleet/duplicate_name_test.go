@@ -37,8 +37,12 @@ func TestDuplicateNames(t *testing.T) {
 		if v.Summary.Healthy || strings.Contains(v.Summary.Text, "safe") {
 			t.Errorf("%s: got the summary %+v, want the unresponsive gateway in it", name, v.Summary)
 		}
-		if len(v.Problems) != 2 || v.Problems[1].Code != api.SiteConflict || len(v.Problems[1].Gateways) != 2 {
-			t.Errorf("%s: got %+v, want an unresponsive gateway, and two of the same name", name, v.Problems)
+		if len(v.Problems) != 2 || v.Problems[1].Code != api.DiskMissing || len(v.Problems[1].Gateways) != 1 {
+			t.Errorf("%s: got %+v, want an unresponsive gateway, whose disk may be missing", name, v.Problems)
+		}
+		v = f.View(start.Add(2*time.Second), "")
+		if len(v.Problems) != 1 || v.Problems[0].Code != api.SiteConflict || len(v.Problems[0].Gateways) != 2 {
+			t.Errorf("%s: got %+v while both report, want two of the same name", name, v.Problems)
 		}
 	}
 }
@@ -65,5 +69,18 @@ func TestDeadGatewayWithDuplicateName(t *testing.T) {
 	add(t, &f, peer, time.Second)
 	if got, want := states(f.View(start.Add(time.Second), "")), []string{"a/peer alive", "a/pi@01 alive", "a/pi@02 dead"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+// A gateway that has changed its key is the same disk, although its previous report has not been deleted yet.
+func TestPreviousKeyIsNoMissingDisk(t *testing.T) {
+	var f Fleet
+	previous, current := sameNameReport("01", 1), sameNameReport("02", 2)
+	previous.NextSeconds = 0
+	current.PreviousKeys = []string{previous.Key()}
+	add(t, &f, previous, 0)
+	add(t, &f, current, time.Second)
+	if s := f.View(start.Add(time.Second), "").Sites[0]; len(s.Doubts) > 0 || !s.Summary.Healthy {
+		t.Errorf("got %q with the doubts %+v, want none", s.Summary.Text, s.Doubts)
 	}
 }

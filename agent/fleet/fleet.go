@@ -276,12 +276,13 @@ func (f *Fleet) parseReport(key string, value []byte) (*api.Report, error) {
 func limitLists(r *api.Report) {
 	r.Streams = r.Streams[:min(len(r.Streams), api.MaxReportStreams)]
 	r.SiteOnly = r.SiteOnly[:min(len(r.SiteOnly), api.MaxReportStreams)]
+	r.Doubts = r.Doubts[:min(len(r.Doubts), api.MaxReportDoubts)]
 	r.Warnings = r.Warnings[:min(len(r.Warnings), api.MaxReportWarnings)]
 	for i := range r.Warnings {
 		w := &r.Warnings[i]
 		w.About = w.About[:min(len(w.About), metadata.MaxMembers)]
 		if w.Code.Rank() >= 0 {
-			w.Warning = w.Code.Warning() // so that all reports share the same strings
+			w.Warning, _ = trustedWarning(w) // so that all reports share the same strings
 		}
 	}
 	r.Unreachable = r.Unreachable[:min(len(r.Unreachable), metadata.MaxMembers)]
@@ -306,6 +307,9 @@ func checkReport(key string, r *api.Report) error {
 	for _, s := range r.Streams {
 		streams.Add(s.Backlog)
 		numbers = append(numbers, s.Backlog.Records, s.Backlog.Bytes, streams.Records, streams.Bytes)
+	}
+	for i := range r.Doubts {
+		numbers = append(numbers, r.Doubts[i].Records)
 	}
 	for _, l := range r.Delivery.Logs {
 		if !record.IsLogName(l.Log) { // it becomes part of a suggested command
@@ -358,8 +362,9 @@ func isOversized(l *status.Ledger) bool {
 func (f *Fleet) View(now time.Time, site string, more ...Problem) View {
 	site = cmp.Or(f.Site, site)
 	all := f.Gateways(now, site)
-	v := NewView(now, site, all, append(more, disambiguateNames(now, all), f.invalidReports(site), f.unread())...)
-	v.addCompleteness()
+	invalid := f.invalidReports(site)
+	v := NewView(now, site, all, append(more, disambiguateNames(now, all), invalid, f.unread())...)
+	v.addCompleteness(invalid.Gateways)
 	return v
 }
 

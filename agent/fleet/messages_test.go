@@ -244,6 +244,7 @@ var examples = []struct {
 	{"another one is not registered", onlyG1, func(s state) { s.g3.ID = 0 }},
 	{"an old version", onlyG1, func(s state) { s.Site.Behind = "change 7 is unknown" }},
 	{"the site port is blocked", onlyG1, func(s state) { s.Site.Quorum.HasQuorum = false }},
+	{"its own disk hangs", onlyG1, func(s state) { s.Site.Quorum.HasQuorum, s.Site.Quorum.PendingFlush = false, 12*time.Second }},
 	{"slow disks delay an election", onlyG1, func(s state) {
 		s.g1.FlushSeconds, s.g2.FlushSeconds = 1, 2
 		s.g3.State, s.Site.Quorum.HasQuorum = api.MemberDead, false
@@ -322,6 +323,7 @@ var examples = []struct {
 	{"a replaced cluster, after retention", standalone, func(s state) {
 		s.Uplink.LeftBehind = []status.LeftBehind{{Partition: "mqtt/0", To: 5000, Unplanned: true}}
 	}},
+	{"a switch to another cluster, after retention", standalone, func(s state) { s.Uplink.LeftBehind = []status.LeftBehind{{Partition: "mqtt/0", To: 5000}} }},
 	{"a switch to another cluster", standalone, func(s state) {
 		s.Uplink.LeftBehind = []status.LeftBehind{{Partition: "mqtt/0", To: 5000, Stored: 700}}
 	}},
@@ -330,7 +332,11 @@ var examples = []struct {
 	{"a fast clock", onlyG1, func(s state) { s.Uplink.ClockAheadSeconds = 7200 }},
 	{"a slow clock", standalone, func(s state) { s.Uplink.ClockAheadSeconds = -600 }},
 
-	{"a wrong password", onlyG1, rejects(problem.DevicesRejected, "unknown user or wrong password")},
+	{"a wrong password", onlyG1, func(s state) {
+		rejects(problem.DevicesRejected, "unknown user or wrong password")(s)
+		s.MQTT.Problems[0].WrongPassword = true
+	}},
+	{"a device does not trust the certificate", onlyG1, rejects(problem.DevicesRejected, "TLS handshake failed: remote error: tls: unknown certificate authority")},
 	{"a password was wrong a minute ago", standalone, func(s state) {
 		s.MQTT.Problems = []problem.Problem{{Kind: problem.DevicesRejected, Address: "10.0.0.66", Reason: "wrong password", Count: 1, Last: time.Now().Add(-time.Minute)}}
 	}},
@@ -496,6 +502,9 @@ func writeView(b *strings.Builder, name string, v View) {
 		for _, c := range p.Consequences {
 			write("as a result,", c)
 		}
+		if p.Hint != p.Code.Warning().Hint && len(p.Consequences) == 0 {
+			fmt.Fprintf(b, "    → %s %s\n", p.Hint, p.Command)
+		}
 	}
 	if v.Pipeline.LastKnown != "" {
 		fmt.Fprintf(b, "  %s\n", v.Pipeline.LastKnown)
@@ -509,6 +518,10 @@ func writeTransitions(b *strings.Builder) {
 	writeView(b, "a replica catches up", NewView(start, "a", s))
 	s[0].Report.Durability = api.Durability{UnderReplicated: 1}
 	writeView(b, "a leader changes", NewView(start, "a", s))
+	s[0].Report.Durability = api.Durability{Unavailable: api.Bound{Unknown: true}}
+	writeView(b, "the only in-sync replica is suspected", NewView(start, "a", s))
+	s[2].State = Left
+	writeView(b, "it has stopped", NewView(start, "a", s))
 	s[1].State, s[2].State, s[0].Report.Durability = Dead, Dead, api.Durability{MaybeUnavailable: true}
 	writeView(b, "the quorum has just gone", NewView(start, "a", s))
 }
@@ -543,6 +556,14 @@ func writeFleets(b *strings.Builder) {
 		behind(nil), behind(fault.WithHint(errors.New("no permission"), "allow it")), r.createTime(), r.sampled(5000))
 	writeView(b, "trouble with the reports", v)
 	fmt.Fprintf(b, "  another site: %s\n", v.Sites[0].Summary.Text)
+
+	old := newTestSite("c")
+	old.warn(api.RecordsMaybeLost, own, 1)
+	fmt.Fprintf(b, "\n## a doubt of version 0.10.0\n%s\n", doubtsOf(old).list()[0].Detail)
+
+	twins[0].Name, twins[1].Name = "g1", "g1"
+	twins[0].State, twins[0].SeenSeconds, twins[0].Report.Delivery.DrainedUpTo = Unresponsive, 3600, start.Add(-time.Hour)
+	writeView(b, "a site's only disk was replaced", NewView(start, "b", twins, disambiguateNames(start, twins)))
 }
 
 // sentences returns the string literals that are sentences, in the production files that match the patterns.

@@ -45,8 +45,8 @@ var absences = map[string]api.Code{Unresponsive: api.GatewayUnresponsive, Dead: 
 // not in the reports.
 func findProblems(now time.Time, gateways []Gateway, more []Problem) []Problem {
 	flat := more
-	for i := range gateways {
-		flat = gateways[i].addProblems(flat, now, gateways)
+	for i, own := range doubtsOf(gateways) {
+		flat = gateways[i].addProblems(flat, now, gateways, own)
 	}
 	var all []Problem
 	for _, p := range flat {
@@ -74,28 +74,29 @@ func findProblems(now time.Time, gateways []Gateway, more []Problem) []Problem {
 }
 
 // addProblems adds the problems that result from the gateway's state and its report. site lists the gateways in
-// its site.
-func (g *Gateway) addProblems(all []Problem, now time.Time, site []Gateway) []Problem {
+// its site, and doubts those of its doubts that still count.
+func (g *Gateway) addProblems(all []Problem, now time.Time, site []Gateway, doubts []api.Doubt) []Problem {
 	seen := now.Add(-time.Duration(max(0, g.SeenSeconds) * float64(time.Second)))
 	if g.State != Alive {
 		offline := Affected{Site: g.Site, Name: g.Name, Details: lastBacklog(g), isAbsent: true, source: g.Report}
-		if g.State == Dead {
-			offline.source = reporterOf(g, site)
-		}
 		if g.SeenSeconds >= 0 {
-			offline.Since = seen
+			offline.Since = now.Add(-time.Duration(g.absentSeconds(site) * float64(time.Second)))
+		}
+		if reporter := reporterOf(g, site); reporter != nil {
+			offline.source = reporter.Report
 		}
 		all = addAffected(all, absences[g.State].Warning(), offline)
+		if i := slices.IndexFunc(doubts, func(d api.Doubt) bool { return d.Cause == api.DoubtDiskMissing }); i >= 0 {
+			offline.Details = []string{doubts[i].Detail}
+			offline.isSubject = true
+			all = addAffected(all, api.DiskMissing.Warning(), offline)
+		}
 	}
 	if g.Report == nil {
 		return all
 	}
 	for _, w := range g.Report.Warnings {
-		// Once a gateway is gone, the others know better, except about what it has proven to be lost.
-		effect := w.Code.Definition().Effect
-		lasts := effect == api.EffectLost || (effect == api.EffectMaybeLost && len(site) == 1)
-		isOutOfDate := (g.State == Left || g.State == Dead) && !lasts
-		if isOutOfDate || w.Code == api.GatewayDown {
+		if !g.stillWarns(w.Code, len(site), doubts) {
 			continue
 		}
 		age := max(0, g.Report.Time.Sub(w.Since)) // correct even if the gateway's clock is wrong
@@ -116,11 +117,43 @@ func (g *Gateway) addProblems(all []Problem, now time.Time, site []Gateway) []Pr
 	return all
 }
 
-// reporterOf returns the report of the first gateway in a site that lists g as unreachable, or nil.
-func reporterOf(g *Gateway, site []Gateway) *api.Report {
+// stillWarns reports whether a warning in the gateway's last report counts. Once a gateway is gone, the others know
+// better, except about its doubts.
+func (g *Gateway) stillWarns(code api.Code, siteSize int, doubts []api.Doubt) bool {
+	switch {
+	case code == api.GatewayDown: // the states of the gateways say that
+		return false
+	case code == api.RecordsLost, code == api.RecordsMaybeLost:
+		return slices.ContainsFunc(doubts, func(d api.Doubt) bool { return d.Code() == code })
+	case g.State == Left, g.State == Dead:
+		return code.Definition().Effect == api.EffectMaybeLost && siteSize == 1
+	}
+	return true
+}
+
+// absentSeconds returns for how long a gateway has not been alive, or -1 if that is unknown. One that is down may have gone
+// on for minutes after its last report, so the warning of another gateway says more.
+func (g *Gateway) absentSeconds(site []Gateway) float64 {
+	reporter := reporterOf(g, site)
+	if reporter == nil || g.SeenSeconds < 0 {
+		return g.SeenSeconds
+	}
+	for _, w := range reporter.Report.Warnings {
+		if w.Code == api.GatewayDown && !w.Since.IsZero() {
+			return min(g.SeenSeconds, max(0, reporter.SeenSeconds)+max(0, reporter.Report.Time.Sub(w.Since).Seconds()))
+		}
+	}
+	return g.SeenSeconds
+}
+
+// reporterOf returns the first gateway in a site that lists g as unreachable, or nil if there is none or g is not dead.
+func reporterOf(g *Gateway, site []Gateway) *Gateway {
+	if g.State != Dead {
+		return nil
+	}
 	for i := range site[:min(len(site), metadata.MaxMembers)] {
 		if r := site[i].Report; site[i].State != Dead && r != nil && slices.Contains(r.Unreachable, g.Name) {
-			return r
+			return &site[i]
 		}
 	}
 	return nil
@@ -261,9 +294,11 @@ func ownSeverities(problems []Problem) map[string]api.Severity {
 }
 
 // disambiguateNames appends the ID to the name of each gateway that shares its site and name with another one.
-// If they share the ID too, it also appends the start time. It returns a problem that lists these gateways.
+// If they share the ID too, it also appends the start time. It returns a problem that lists those of them
+// that are in conflict. A silent one is more likely a disk that was replaced: see missingDisk.
 func disambiguateNames(now time.Time, all []Gateway) Problem {
 	names := make(map[[2]string]int, len(all))
+	alive := map[[2]string]int{} // among the duplicates
 	keys := map[string]int{}
 	for i := range all {
 		names[[2]string{all[i].Site, all[i].Name}]++
@@ -273,15 +308,22 @@ func disambiguateNames(now time.Time, all []Gateway) Problem {
 		if g := &all[i]; names[[2]string{g.Site, g.Name}] > 1 {
 			keys[g.Report.Key()]++
 			duplicates = append(duplicates, g)
+			if g.State == Alive {
+				alive[[2]string{g.Site, g.Name}]++
+			}
 		}
 	}
 	p := Problem{Warning: api.SiteConflict.Warning()}
-	const detail = "They report under the same name. If one is a replaced disk, it has the only copy of its backlog. To delete its row, run `echo 'SITE/GATEWAY@ID:' | kcat -P -b BROKER -t cistern.status -K: -Z`."
+	const detail = "They report under the same name. If you have just replaced a disk, keep the old one: it may hold a backlog."
 	for _, g := range duplicates {
 		r := g.Report
+		isInConflict := g.State == Alive && alive[[2]string{g.Site, g.Name}] > 1
 		g.Name = strings.TrimPrefix(r.Key(), r.Site+"/")
 		if keys[r.Key()] > 1 {
 			g.Name += r.Started.UTC().Format(" (Jan 2 15:04:05)")
+		}
+		if !isInConflict {
+			continue
 		}
 		since := now.Add(-time.Duration(g.SeenSeconds*float64(time.Second)) - max(0, r.Time.Sub(r.Started)))
 		p.Gateways = append(p.Gateways, Affected{Site: g.Site, Name: g.Name, Since: since, Details: []string{detail}})
@@ -293,6 +335,9 @@ func disambiguateNames(now time.Time, all []Gateway) Problem {
 // could give the operator advice in Cistern's name, or invent any number of problems. All unknown codes
 // therefore map to a single problem, with their text as its detail.
 func trustedWarning(w *api.ActiveWarning) (own api.Warning, detail string) {
+	if w.Code == api.DevicesRejected && w.WrongPassword {
+		return api.WrongPassword, w.Detail
+	}
 	if w.Code.Rank() >= 0 {
 		return w.Code.Warning(), w.Detail
 	}

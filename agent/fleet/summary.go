@@ -28,13 +28,15 @@ const minBacklogAge = 60
 type safety struct {
 	api.Durability
 	someLost                  bool
+	someLeftBehind            bool // in a previous Kafka cluster
 	someRejected, allRejected bool // new messages
 	unknown                   bool // a gateway may have a problem that is not listed
 }
 
-// safetyOf returns the state of a site's messages. Only live gateways count, except for proven losses.
+// safetyOf returns the state of a site's messages. Losses come from its doubts, and the rest from its live gateways.
 func safetyOf(gateways []Gateway, problems []Problem) safety {
-	s := safety{someLost: hasEffect(problems, api.EffectLost), unknown: hasEffect(problems, api.EffectUnknown)}
+	// A gateway that another disk has superseded may have stopped, long before its report is overdue.
+	s := safety{unknown: hasEffect(problems, api.EffectUnknown) || len(supersededIn(gateways)) > 0}
 	unavailable := hasEffect(problems, api.EffectUnavailable)
 	someOffline := slices.ContainsFunc(gateways, func(g Gateway) bool { return g.State != Alive })
 	hasMajority := slices.ContainsFunc(gateways, Gateway.isInMajority)
@@ -44,19 +46,24 @@ func safetyOf(gateways []Gateway, problems []Problem) safety {
 			continue
 		}
 		unavailable = unavailable || (someOffline && g.hasUnavailable())
-		counts := g.Report.Durability
-		if g.State != Alive || (hasMajority && g.isCutOff()) { // the others know better
-			counts = api.Durability{Lost: counts.Lost}
-		}
-		s.Merge(counts)
 		if g.State != Alive {
 			continue
+		}
+		if !hasMajority || !g.isCutOff() { // otherwise the others know better
+			s.Merge(g.Report.Durability)
 		}
 		s.unknown = s.unknown || g.hasUnlisted()
 		s.MaybeUnavailable = s.MaybeUnavailable || (g.warns(api.StoreFailed) && g.Report.Backlog.Records > 0)
 	}
 	s.someRejected, s.allRejected = rejections(gateways)
 	s.Durability = s.WithoutCounted()
+	doubts := doubtsOf(gateways)
+	all := doubts.list()
+	s.someLost = slices.ContainsFunc(all, func(d api.Doubt) bool { return d.Certain })
+	s.someLeftBehind = api.HasDoubt(all, api.DoubtClusterSwitched)
+	losses := doubts.losses()
+	s.Lost = losses.Lost
+	s.MaybeLost = losses.MaybeLost
 	if hasEffect(problems, api.EffectMaybeLost) && s.MaybeLost.Records == 0 {
 		s.MaybeLost.Unknown = true
 	}
@@ -98,6 +105,7 @@ func rejections(gateways []Gateway) (some, all bool) {
 func (s *safety) add(o safety) {
 	s.Add(o.Durability)
 	s.someLost = s.someLost || o.someLost
+	s.someLeftBehind = s.someLeftBehind || o.someLeftBehind
 	s.someRejected = s.someRejected || o.someRejected
 	s.allRejected = s.allRejected && o.allRejected
 	s.unknown = s.unknown || o.unknown
@@ -118,6 +126,8 @@ func (s scope) summary(problems []Problem) api.Summary {
 		return newSummary(api.Warn, "No gateway has reported yet.", "")
 	case n == 0 && s.safety.unknown:
 		return newSummary(api.Warn, "Its state is unknown.", "")
+	case n == 0 && s.safety.harm() != "": // its warning follows only if that lasts
+		return newSummary(api.Warn, s.earlyHeadline(problems), s.safety.harm())
 	case n == 0:
 		return newSummary("", "All is well.", s.progress())
 	}
@@ -126,6 +136,14 @@ func (s scope) summary(problems []Problem) api.Summary {
 		headline += fmt.Sprintf(" (1 of %d problems)", n)
 	}
 	return newSummary(problems[0].Severity, headline+".", s.effect(problems))
+}
+
+// earlyHeadline returns the headline for messages that are out of reach before any warning is due. notes are the problems.
+func (s scope) earlyHeadline(notes []Problem) string {
+	if i := index(notes, api.GatewayStopped); i >= 0 {
+		return s.headline(&notes[i]) + "."
+	}
+	return "A replica is out of reach."
 }
 
 // countAffectedSites replaces the headline, which would describe only one of a fleet's problems.
@@ -143,10 +161,9 @@ func (v *View) countAffectedSites() {
 // progress describes the state of the messages when no gateway has a problem. A replica may still be catching
 // up, or a gateway restarting.
 func (s scope) progress() string {
-	if harm := s.safety.harm(); harm != "" { // its warning follows only if the gateway stays away
-		return harm
-	}
 	switch d, b := s.safety.Durability, s.sums.Backlog; {
+	case s.safety.someLeftBehind:
+		return "Earlier messages went to a previous Kafka cluster."
 	case d.OneCopy > 0:
 		return s.oneCopyText(d.OneCopy)
 	case d.FewCopies > 0:

@@ -49,7 +49,7 @@ func (s site) kill() {
 }
 
 func (s site) reject(user string) {
-	s.warn(api.DevicesRejected, api.Subject{Device: "valve-3", User: user}, 2)
+	s.warn(api.DevicesRejected, api.Subject{Device: "valve-3", User: user, WrongPassword: true}, 2)
 }
 
 // lose makes all gateways report the same offline devices.
@@ -133,7 +133,9 @@ func TestSummary(t *testing.T) {
 		"all stopped": {func(s site) { s[0].State, s[1].State, s[2].State = Left, Left, Left },
 			"3 gateways are stopped. Nothing is lost.", "warning GATEWAY_STOPPED; g1 warning; g2 warning; g3 warning; --!--"},
 		"rejected, with a sentence for a name": {func(s site) { s.warn(api.DevicesRejected, api.Subject{Device: "All is well. A test"}, 1) },
-			"Devices are rejected. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add USER; !...."},
+			"Devices are rejected. Stored messages are safe.", "warning DEVICES_REJECTED; !...."},
+		"rejected, but not for its password": {func(s site) { s.warn(api.DevicesRejected, api.Subject{Device: "valve-3", User: "valve"}, 1) },
+			"valve-3 is rejected. Stored messages are safe.", "warning DEVICES_REJECTED; !...."},
 		"about gateways that do not exist": {func(s site) { s.warn(api.DiskFailing, about("x", "y"), 1) },
 			"The disk of g1 is slow or failing. Nothing is lost.", "warning DISK_FAILING; g1 warning; ..!.."},
 		"unresponsive": {func(s site) { s[2].State = Unresponsive }, "g3 is not reporting. The state is not fully known.", "error GATEWAY_UNRESPONSIVE; g3 error; ..x.."},
@@ -186,8 +188,8 @@ func TestSummaryCountsCopies(t *testing.T) {
 		{func(site) {}, counts{UnderReplicated: 1}, counts{UnderReplicated: 1, Counted: 1}, "All is well. All messages are safe."},
 		{func(site) {}, counts{UnderReplicated: 2}, counts{UnderReplicated: 2, Counted: 1}, "All is well. Some replicas are not in sync yet."},
 		{func(s site) { s[1].Report = nil }, counts{UnderReplicated: 1}, counts{}, "All is well. Some replicas are not in sync yet."},
-		{func(site) {}, counts{Unavailable: api.Bound{Unknown: true}}, counts{}, "All is well. Some messages are unavailable."},
-		{func(site) {}, counts{MaybeUnavailable: true}, counts{}, "All is well. Some messages may be unavailable."},
+		{func(site) {}, counts{Unavailable: api.Bound{Unknown: true}}, counts{}, "A replica is out of reach. Some messages are unavailable."},
+		{func(site) {}, counts{MaybeUnavailable: true}, counts{}, "A replica is out of reach. Some messages may be unavailable."},
 		{func(s site) { s.kill(); s.reject("") }, counts{FewCopies: 30}, counts{}, "g3 is down (1 of 2 problems). No stored message is lost."},
 		{site.cut, counts{FewCopies: 200, OneCopy: 200}, counts{FewCopies: 9, OneCopy: 9}, "Kafka is unreachable. 209 messages have only one copy."},
 		{site.kill, counts{Unavailable: api.Bound{Records: 200}}, counts{Unavailable: api.Bound{Records: 200}}, "g3 is down. Up to 200 messages are unavailable."},
@@ -326,5 +328,17 @@ func TestOfflineDevicesAreCountedOnce(t *testing.T) {
 	want := Stage{"15 devices, 3 offline", "12 connected", api.Warn}
 	if got := NewView(start, "", append(a, b...)).Pipeline.Devices; got != want {
 		t.Errorf("got %+v, want %+v", got, want)
+	}
+}
+
+// A gateway that is down has gone on for up to two minutes after its last report.
+func TestDownSinceTheOthersNoticed(t *testing.T) {
+	s := newTestSite("a")
+	s[2].State, s[2].SeenSeconds = Dead, 140
+	r := s[0].Report
+	s[0].SeenSeconds, r.Time, r.Unreachable = 30, start, []string{"g3"}
+	r.Warnings = []api.ActiveWarning{{Warning: api.GatewayDown.Warning(), Since: start.Add(-2 * time.Second)}}
+	if got := NewView(start, "a", s).Problems[0].Seconds; got != 32 {
+		t.Errorf("g3 is down for %g s, want 32", got)
 	}
 }

@@ -176,8 +176,8 @@ func (r *Reports) check(d *api.Document) {
 	chans.Wake(r.wake)
 }
 
-// fingerprintOf returns a string that changes whenever a report is due. It covers the codes of the active warnings,
-// whether any of them is holding up records, the outcomes of config changes made via the upstream, and
+// fingerprintOf returns a string that changes whenever a report is due. It covers the doubts, the codes of the
+// active warnings, whether any of them is holding up records, the outcomes of config changes made via the upstream, and
 // whether the uplink is up. While the uplink is up, it also includes the gateway's ID, which changes when its
 // site forms: without a new report, the upstream would not know that the gateway is a member. Nor would
 // `cistern verify` know about new topics and omissions.
@@ -189,6 +189,9 @@ func fingerprintOf(d *api.Document) string {
 		if waits && w.Severity != api.Info && w.Code.Definition().Area == api.AreaUplink {
 			fingerprint.WriteString("waits ")
 		}
+	}
+	for _, doubt := range digest.Doubts(d) {
+		fingerprint.WriteString(string(doubt.Cause) + " ")
 	}
 	if d.SiteConfig != nil {
 		fmt.Fprint(&fingerprint, d.SiteConfig.Changes)

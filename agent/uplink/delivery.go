@@ -24,7 +24,7 @@ func (u *Upstream) deletedDeadLetters() int64 {
 // delivery describes all logs on this gateway's disk, including those that others drain. Reports are sent at
 // different times, so a partition that changes hands could otherwise be in none of them. It also sets d.Uplink.LeftBehind.
 func (u *Upstream) delivery(d *api.Document, now time.Time) api.Delivery {
-	out := api.Delivery{HasDeadLetters: d.DLQ != nil, HasRejected: d.Rejected != nil, DeletedDeadLetters: u.deletedDeadLetters()}
+	out := api.Delivery{DeletedDeadLetters: u.deletedDeadLetters()}
 	out.Members = len(u.site.SharedImage().Members)
 	upTo := now
 	bytes := 0
@@ -49,7 +49,6 @@ func (u *Upstream) delivery(d *api.Document, now time.Time) api.Delivery {
 		}
 		if l.LeftBehind.To > 0 && u.canSettle(log) {
 			d.Uplink.LeftBehind = append(d.Uplink.LeftBehind, l.LeftBehind)
-			out.LacksEarlier = out.LacksEarlier || l.LeftBehind.Unplanned
 		}
 		if isReportFull {
 			continue

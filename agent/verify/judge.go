@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/bridge/record"
 	"cistern/bridge/status"
 )
@@ -207,7 +208,7 @@ func (s *Site) explainOmission(reason status.OmissionReason, records int64) (Kin
 
 func (s *Site) explainDeadLetters(records int64) (Kind, string) {
 	switch {
-	case s.hasDeadLetters:
+	case api.HasDoubt(s.Doubts, api.DoubtDeadLetters):
 		return Unknown, "rejected by Kafka; `cistern drain retry cistern.dlq` sends it again"
 	case records > s.deletedDeadLetters:
 		return Unknown, "rejected by Kafka, and in no dead-letter queue that the site reports"

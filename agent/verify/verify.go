@@ -11,6 +11,7 @@
 // # Decisions
 //
 //   - Reports are read before the topics' end offsets, so everything that they call drained must be found.
+//   - What a site doubts is unknown here too, so a result is never complete beyond the time that `cistern fleet` shows.
 //   - A gap is missing only with proof. If a site, retention or compaction may explain it, it is unknown.
 //   - Only the record before a time range shows that nothing is missing at its start. So a topic is read further
 //     back until each of its logs has one. The cost is that a single slow log can make that a long way.
@@ -83,8 +84,7 @@ type Site struct {
 	Findings []Finding `json:"findings"`
 
 	unknowns           map[[2]string]bool // the logs and reasons that addUnknown has added
-	hasDeadLetters     bool
-	deletedDeadLetters int64 // those that no finding has been attributed to yet
+	deletedDeadLetters int64              // those that no finding has been attributed to yet
 }
 
 // Kind is the kind of a Finding.
@@ -111,6 +111,7 @@ type Finding struct {
 	Since   time.Time `json:"since,omitzero"`
 	Until   time.Time `json:"until,omitzero"`
 	Reason  string    `json:"reason,omitempty"`
+	Warning api.Code  `json:"warning,omitempty"` // for a doubt of the site, the warning that says how to end it
 	Command string    `json:"command,omitempty"` // sends the records again, if run at the site
 }
 
@@ -186,13 +187,9 @@ func (v *verifier) site(name string) *Site {
 func (v *verifier) addReport(r *api.Report) {
 	s := v.site(r.Site)
 	d := &r.Delivery
-	s.hasDeadLetters = s.hasDeadLetters || d.HasDeadLetters
 	s.deletedDeadLetters += d.DeletedDeadLetters
 	if d.MoreLogs > 0 {
 		s.addUnknown("", fmt.Sprintf("the report of %s has no space for %s", r.Gateway, human.Plural(d.MoreLogs, "more log")))
-	}
-	if slices.ContainsFunc(r.Warnings, func(w api.ActiveWarning) bool { return w.Code == api.RecordsMaybeLost }) {
-		s.addUnknown("", "the site warns of RECORDS_MAYBE_LOST, and records that were only on a missing disk would leave no gap")
 	}
 	for i := range d.Logs {
 		ledger := &d.Logs[i]
@@ -235,6 +232,18 @@ func (s *Site) addUnknown(log, reason string) {
 	}
 }
 
+// addDoubts adds a finding for each of the site's doubts that may concern records before until, and reports whether
+// there is any. Such records may leave no gap. UpTo already allows for them.
+func (s *Site) addDoubts(until time.Time) (isInDoubt bool) {
+	for _, d := range s.Doubts {
+		if until.IsZero() || d.Since.Before(until) {
+			isInDoubt = true
+			s.Findings = append(s.Findings, Finding{Kind: Unknown, Since: d.Since, Reason: d.Detail, Warning: d.Code()})
+		}
+	}
+	return isInDoubt
+}
+
 // holdBack makes sure that the site is not called complete beyond t, or at all if t is zero.
 func (s *Site) holdBack(t time.Time, note string) {
 	if t.Before(s.UpTo) {
@@ -245,6 +254,10 @@ func (s *Site) holdBack(t time.Time, note string) {
 
 // summarize sorts the findings by their importance, and derives the totals and the outcome from them.
 func (s *Site) summarize(since, until time.Time) {
+	if slices.ContainsFunc(s.Findings, func(f Finding) bool { return f.Kind == Unknown }) {
+		s.holdBack(time.Time{}, "")
+	}
+	isInDoubt := s.addDoubts(until)
 	sorted := make([]Finding, 0, len(s.Findings))
 	for _, kind := range []Kind{Missing, Duplicated, OutOfOrder, Unknown, Discarded} {
 		for _, f := range s.Findings {
@@ -265,14 +278,12 @@ func (s *Site) summarize(since, until time.Time) {
 			s.OutOfOrder += f.Records
 		case Discarded:
 			s.Discarded = sum(s.Discarded, f.Records)
-		case Unknown:
-			s.holdBack(time.Time{}, "")
 		}
 	}
 	switch {
 	case max(s.Missing, s.Duplicates, s.OutOfOrder) > 0:
 		s.Outcome = Faulty
-	case !s.UpTo.After(since) || s.UpTo.Before(until):
+	case isInDoubt || !s.UpTo.After(since) || s.UpTo.Before(until):
 		s.Outcome = Unproven
 		if s.Note == "" && !s.UpTo.IsZero() {
 			s.Note = "not yet the whole range"

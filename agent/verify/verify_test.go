@@ -129,10 +129,11 @@ type scenario struct {
 	maxRead int64 // 0 means any number
 }
 
-func (s *scenario) run(t *testing.T) (_ *Result, read int64) {
+// startKafka returns a cluster with the scenario's topics.
+func (s *scenario) startKafka(t *testing.T) kafka.Config {
 	cluster, err := kfake.NewCluster(kfake.NumBrokers(1))
 	must(t, err)
-	defer cluster.Close()
+	t.Cleanup(cluster.Close)
 	client, err := kgo.NewClient(kgo.SeedBrokers(cluster.ListenAddrs()...), kgo.ProducerBatchMaxBytes(512))
 	must(t, err)
 	defer client.Close()
@@ -157,9 +158,13 @@ func (s *scenario) run(t *testing.T) (_ *Result, read int64) {
 		_, err := admin.DeleteRecords(t.Context(), kadm.Offsets{"new": {0: {Topic: "new", At: s.deleted}}})
 		must(t, err)
 	}
+	return kafka.Config{Brokers: cluster.ListenAddrs()}
+}
+
+func (s *scenario) run(t *testing.T) (_ *Result, read int64) {
 	c := configFor(t, s.delivery, append(s.clones, s.ledger)...)
 	c.History.Add(&api.Report{Delivery: api.Delivery{Logs: []status.Ledger{s.superseded}}})
-	c.Kafka, c.Progress = kafka.Config{Brokers: cluster.ListenAddrs()}, func(n, _ int64) { read = n }
+	c.Kafka, c.Progress = s.startKafka(t), func(n, _ int64) { read = n }
 	if s.since > 0 {
 		c.Since = timeOf(s.since)
 	}

@@ -89,6 +89,7 @@ func (p *Problems) add(t problem.Problem) {
 	e.Topic = t.Topic
 	e.Reason = t.Reason
 	e.Denied = t.Denied
+	e.WrongPassword = t.WrongPassword
 	e.Last = now
 }
 

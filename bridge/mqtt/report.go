@@ -50,7 +50,8 @@ func (c *conn) reportRejectedConnect(err error) {
 	case perr.Reason == packet.QuotaExceeded: // already reported by admitClient
 	case perr.Reason == packet.ServerUnavailable: // the fault is the site's, and has its own warnings
 	default:
-		c.report(problem.Problem{Kind: problem.DevicesRejected, Reason: perr.Detail, Uncertain: perr.Reason == packet.ServerBusy})
+		c.report(problem.Problem{Kind: problem.DevicesRejected, Reason: perr.Detail, Uncertain: perr.Reason == packet.ServerBusy,
+			WrongPassword: perr.Reason == packet.BadUserNameOrPassword})
 	}
 }
 

@@ -25,6 +25,8 @@ type Problem struct {
 
 	LongestPause time.Duration `json:"-"` // between two occurrences
 
+	WrongPassword bool `json:"-"` // the user is unknown, or the password is wrong
+
 	Limit     string `json:"-"` // for QuotaExceeded, which limit was hit; each limit has its own entry
 	Uncertain bool   `json:"-"` // may be due to a network outage or a server restart, so it is listed only if it recurs
 	IsOngoing bool   `json:"-"` // it was reported before and still holds, so it is not counted again

@@ -84,6 +84,9 @@ components:
         user:
           description: the device's user
           type: string
+        wrong_password:
+          description: the devices have an unknown user or a wrong password
+          type: boolean
       required:
         - since
         - code
@@ -363,6 +366,7 @@ components:
         - GATEWAY_UNRESPONSIVE
         - RECORDS_LOST
         - RECORDS_MAYBE_LOST
+        - DISK_MISSING
         - DATA_VOLATILE
         - ASSERTION_FAILED
         - REPORTS_UNREAD
@@ -488,10 +492,9 @@ components:
         has_dead_letters:
           type: boolean
         has_rejected:
-          description: the site keeps messages that may still be sent
           type: boolean
         lacks_earlier:
-          description: '`lacks_earlier` means that the cluster was replaced unexpectedly, and lacks records; see status.LeftBehind.'
+          description: These say whether Report.Doubts has the causes cluster_replaced, rejected and dead_letters.
           type: boolean
         logs:
           description: of all logs that have ever had a record
@@ -781,6 +784,61 @@ components:
         - bridges
         - process
       type: object
+    Doubt:
+      description: Doubt is a reason why records that a site has acknowledged may be neither upstream nor in its backlog. The warnings about lost records, the health summary, "complete up to" and `cistern verify` all follow from the list of doubts, so they agree. A doubt lasts until it is resolved, or an operator dismisses it.
+      properties:
+        cause:
+          $ref: '#/components/schemas/DoubtCause'
+        certain:
+          description: the records are proven to be lost
+          type: boolean
+        detail:
+          description: whole sentences, which name no device and no MQTT topic
+          type: string
+        from:
+          description: the first offset
+          format: int64
+          type: integer
+        gateway:
+          description: whose disk it concerns; "" for the reporting gateway's own, or none
+          type: string
+        records:
+          description: a lower bound if `certain`, and an upper bound otherwise; 0 if unknown
+          format: int64
+          type: integer
+        since:
+          description: no earlier record is concerned; zero if any may be
+          format: date-time
+          type: string
+        stream:
+          description: a stream such as "mqtt", or a partition such as "mqtt/0"
+          type: string
+        to:
+          description: the offset after the last one; 0 if unknown
+          format: int64
+          type: integer
+      required:
+        - cause
+        - detail
+      type: object
+    DoubtCause:
+      description: DoubtCause is the cause of a Doubt. A later version may add causes.
+      type: string
+      x-extensible-enum:
+        - damaged
+        - dropped
+        - unclean_election
+        - replaced
+        - recovered
+        - rolled_back
+        - no_replica
+        - disk_missing
+        - cluster_replaced
+        - cluster_switched
+        - dead_letters
+        - rejected
+        - starting
+        - unspecified
     DrainedAt:
       description: DrainedAt names the gateway that drains a partition.
       properties:
@@ -817,7 +875,7 @@ components:
         maybe_lost:
           allOf:
             - $ref: '#/components/schemas/Bound'
-          description: their only disk was replaced, or an unclean election left them behind
+          description: their only disk or their Kafka cluster was replaced, or an unclean election left them behind
         maybe_unavailable:
           description: an unreachable gateway may hold records that this one does not know about
           type: boolean
@@ -1835,6 +1893,10 @@ components:
         disk_life_used_percent:
           description: percent; null if the disk does not report it
           type: number
+        doubts:
+          items:
+            $ref: '#/components/schemas/Doubt'
+          type: array
         durability:
           $ref: '#/components/schemas/Durability'
         forecast:
@@ -3195,7 +3257,7 @@ components:
           description: '`complete_note` says why `complete_up_to` is zero, or why it stands still.'
           type: string
         complete_up_to:
-          description: '`complete_up_to` is a time such that every record that the site acknowledged before it has reached the upstream or was discarded. It is zero if no such time is known.'
+          description: '`complete_up_to` is a time such that every record that the site acknowledged before it has reached the upstream, or an operator has accepted that it won''t. It is zero if no such time is known.'
           format: date-time
           type: string
         devices:
@@ -3206,6 +3268,11 @@ components:
           description: as in api.MQTT
           format: int64
           type: integer
+        doubts:
+          description: '`doubts` hold `complete_up_to` back until they are resolved or dismissed.'
+          items:
+            $ref: '#/components/schemas/Doubt'
+          type: array
         empty_seconds:
           description: time to drain the backlog at the current rate; -1 if unknown
           type: number

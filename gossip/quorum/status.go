@@ -15,6 +15,7 @@ type Status = sitestatus.Quorum
 func (q *Quorum) Status() Status {
 	s := Status{Voters: []string{}, Self: "nonvoter", Site: q.Site(),
 		Behind: stringOrEmpty(q.fsm.behind.Load()), Conflict: stringOrEmpty(q.conflict.Load()), Forming: stringOrEmpty(q.forming.Load()), Failure: stringOrEmpty(q.store.failure.Load())}
+	s.PendingFlush = q.PendingFlush()
 	r, ok := q.running()
 	if !ok {
 		return s

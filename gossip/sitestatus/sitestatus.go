@@ -5,7 +5,10 @@
 // may be added but their tags never change, and unknown fields are ignored.
 package sitestatus
 
-import "strings"
+import (
+	"strings"
+	"time"
+)
 
 // Quorum is the state of the site's Raft quorum.
 type Quorum struct {
@@ -21,6 +24,8 @@ type Quorum struct {
 	Failure  string `json:"-"` // error from the last write to raft.db; "" if none
 	Conflict string `json:"-"` // the sites that gossip shows, if there are several
 	Forming  string `json:"-"` // why this gateway can't form a site with others; "" if it is not trying to, or is waiting for them
+
+	PendingFlush time.Duration `json:"-"` // how long the current write to raft.db has been running
 }
 
 // VirtualIP is the site's virtual IP as one gateway knows it.

@@ -7,23 +7,17 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// addBound adds records to b. 0 stands for an unknown number.
-func addBound(b *api.Bound, records int64) {
-	b.Records += records
-	b.Unknown = b.Unknown || records == 0
-}
-
 // Durability returns what the gateway knows about how well its site's records are replicated.
 func Durability(d *api.Document) api.Durability {
 	var x api.Durability
-	countLosses(d, &x)
+	x.Lost, x.MaybeLost = api.CountLosses(Doubts(d))
 	if d.Site == nil {
 		return x
 	}
 	x.MaybeUnavailable = d.Site.HasNoQuorum() && !d.Site.IsMajorityReachable() // the local metadata may be stale
 	for _, m := range d.Site.Members {
 		if m.Unreplicated > 0 && !isReachable(d.Site, m.Name) {
-			addBound(&x.Unavailable, m.Unreplicated)
+			x.Unavailable.Add(m.Unreplicated)
 		}
 	}
 	waiting := map[string]int64{} // the kept records, by their stream
@@ -53,51 +47,31 @@ func Durability(d *api.Document) api.Durability {
 	return x
 }
 
-// countLosses sets x.Lost and adds the site's losses to x.MaybeLost. Replicas lose and drop the same records,
-// so for each cause it takes the highest count of any gateway.
-func countLosses(d *api.Document, x *api.Durability) {
-	var damaged, dropped int64
-	for _, l := range d.Storage.Lost {
-		if !l.Dismissed {
-			damaged += l.Records
-			x.MaybeLost.Unknown = x.MaybeLost.Unknown || l.Unknown > 0
-		}
+// needsCopies reports whether the site has a partition, unless it is orphaned and drained.
+func needsCopies(s *api.Stream, p *api.Partition) bool {
+	isFinished := s.Origin != "" && p.Backlog.Records+p.MaybeAcked == 0
+	return p.WantedCopies > 0 && !isFinished
+}
+
+// knownBacklog returns the backlog of a partition whose complete replicas are out of reach, or 0 if it is unknown. Only
+// an orphan can't have gained records that this gateway missed.
+func knownBacklog(s *api.Stream, p *api.Partition) int64 {
+	if s.Origin == "" {
+		return 0
 	}
-	for i := range d.Streams {
-		dropped += d.Streams[i].NewlyDropped()
-	}
-	for _, l := range d.SiteLosses() {
-		switch l.Cause {
-		case metadata.LossDamaged:
-			damaged = max(damaged, l.Records)
-		case metadata.LossDropped:
-			dropped = max(dropped, l.Records)
-		default:
-			addBound(&x.MaybeLost, l.Records)
-		}
-	}
-	x.Lost = damaged + dropped
+	return p.Backlog.Records
 }
 
 // countCopies adds the backlog of one partition to x.
 func countCopies(d *api.Document, x *api.Durability, s *api.Stream, p *api.Partition) {
 	complete := slices.Concat(p.ISR, p.ELR)
 	reachable := slices.DeleteFunc(slices.Clone(complete), func(name string) bool { return !isReachable(d.Site, name) })
-	isOrphan := s.Origin != ""
 	x.FewCopies += p.Diverged // an upper bound; they are about to be orphaned
 	x.OneCopy += p.Diverged
 	switch {
-	case p.WantedCopies == 0, isOrphan && p.Backlog.Records+p.MaybeAcked == 0: // the site does not have the partition, or it is drained
+	case !needsCopies(s, p), len(complete) == 0: // the latter is a doubt
 	case len(reachable) == 0:
-		bound := &x.Unavailable
-		known := int64(0)
-		if len(complete) == 0 {
-			bound = &x.MaybeLost
-		}
-		if isOrphan { // an orphan can't have gained records that this gateway missed
-			known = p.Backlog.Records
-		}
-		addBound(bound, known)
+		x.Unavailable.Add(knownBacklog(s, p))
 	case len(reachable) >= p.WantedCopies:
 	case isResponsibleFor(d, p, false):
 		few, one := lackingCopies(d, p, reachable)

@@ -80,7 +80,7 @@ func TestDurability(t *testing.T) {
 			api.Durability{FewCopies: 40, OneCopy: 40, UnderReplicated: 1}},
 		"the same records lost on two disks": {func(d *api.Document, _ *api.Partition) {
 			d.Storage.Lost = []api.Loss{{Records: 4}, {Records: 50, Dismissed: true}}
-			d.Site.Losses = []metadata.Loss{{Cause: metadata.LossDamaged, Records: 4}, {Cause: metadata.LossDropped, Records: 10}}
+			d.Site.Losses = []metadata.Loss{{Cause: metadata.LossDamaged, Gateway: "b", Records: 4}, {Cause: metadata.LossDropped, Gateway: "b", Records: 10}}
 		}, api.Durability{Lost: 14}},
 	} {
 		all := []string{"a", "b", "c"}

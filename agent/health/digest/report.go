@@ -1,6 +1,6 @@
-// Package digest condenses a gateway's full status into its short report ([NewReport]), and counts the records
-// that lack copies ([Durability]). Both are pure functions of an api.Document, so they also work on the status
-// of another gateway.
+// Package digest condenses a gateway's full status into its short report ([NewReport]), lists the doubts about
+// delivery ([Doubts]), and counts the records that lack copies ([Durability]). All are pure functions of an
+// api.Document, so they also work on the status of another gateway.
 package digest
 
 import (
@@ -27,7 +27,11 @@ func NewReport(d *api.Document, next time.Duration) *api.Report {
 	}
 	r.DevicesOffline = d.MQTT.DevicesOffline
 	r.PreviousKeys = d.Gateway.PreviousKeys
+	r.Doubts = shortened(Doubts(d))
 	r.Delivery = d.Delivery
+	r.Delivery.LacksEarlier = api.HasDoubt(r.Doubts, api.DoubtClusterReplaced)
+	r.Delivery.HasRejected = api.HasDoubt(r.Doubts, api.DoubtRejected)
+	r.Delivery.HasDeadLetters = api.HasDoubt(r.Doubts, api.DoubtDeadLetters)
 	r.Counters = api.Counters{Received: d.Received(), Drained: d.Uplink.Records, ConnectsRejected: d.MQTT.ConnectsRejected}
 	for _, p := range d.Partitions() {
 		r.Counters.Discarded += p.Dropped + p.Lost

@@ -16,12 +16,10 @@ func (c *check) checkDevices() {
 	c.when(c.SessionError != "", api.TaskFailed, "Devices may miss messages while offline, because their sessions are not stored: %s.", c.SessionError)
 	c.when(c.RetainedError != "", api.QuotaExceeded, "In the last day, %s. Delete retained messages with `mosquitto_pub -h GATEWAY -r -n -t TOPIC`.", c.RetainedError)
 	c.when(c.RetainedInMemory, api.TaskFailed, "Some retained messages are only in memory, because no copy can be written. Free up space before you stop the gateway.")
-	c.when(c.Rejected != nil, api.RequestsRejected, "The site keeps %s. `cistern tail --stream cistern.rejected --from beginning` shows them, "+
-		"`cistern drain retry cistern.rejected` sends those that are allowed by then, and `cistern drain skip cistern.rejected --to end` deletes them.", c.Rejected)
 	for i := range c.MQTT.Problems {
 		p := &c.MQTT.Problems[i]
 		f := c.checkProblem(p)
-		f.Subject = api.Subject{}
+		f.Subject = api.Subject{WrongPassword: f.WrongPassword}
 		if f.count == 1 {
 			f.Device = human.Shorten(p.Client, api.MaxReportName)
 			f.User = human.Shorten(p.User, api.MaxReportName)
@@ -66,7 +64,15 @@ func (c *check) checkProblem(p *problem.Problem) *finding {
 	if p.Count == 0 {
 		return c.raise(api.DevicesRejected, "Logins fail: %s.", p.Reason)
 	}
-	return c.raise(unlessOver(api.DevicesRejected), "The gateway rejected %s %s: %s.", who, often, p.Reason)
+	code := unlessOver(api.DevicesRejected)
+	sentence := fmt.Sprintf("The gateway rejected %s %s: %s.", who, often, p.Reason)
+	if code != api.DevicesRejected || !p.WrongPassword {
+		return c.add(code, "rejected", sentence)
+	}
+	f := c.add(code, "wrong password", sentence)
+	f.Warning = api.WrongPassword
+	f.WrongPassword = true
+	return f
 }
 
 // deviceText names the device that has the problem, such as press-7 (user "press7", 10.0.0.17, topic a/b).

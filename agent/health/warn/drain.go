@@ -61,34 +61,6 @@ func (c *check) checkUplink() {
 	}
 	c.when(c.ReportError != "", api.UpstreamAdvice, "It rejects the gateway's reports, which `cistern fleet` and `cistern verify` need: %s.", c.ReportError)
 	c.when(c.SmallPackets, api.UpstreamAdvice, "The uplink drops large packets, so the gateway sends small ones. Lower the MTU of the modem's interface.")
-	if q := c.DLQ; q != nil {
-		c.when(q.Records > 0, api.DeadLettersQueued, "The dead-letter queue holds %s.", q)
-		c.when(q.Problem != "", api.DeadLettersQueued, "The dead letters of an earlier version can't be read: %s.", q.Problem)
-	}
-}
-
-// checkCluster covers the records that went to a previous Kafka cluster. An operator who has changed the address
-// expects that, and gets only a note.
-func (c *check) checkCluster() {
-	var total, stored int64
-	var ranges []string
-	unplanned := false
-	for _, b := range c.Uplink.LeftBehind {
-		total += b.To - b.From
-		stored += b.Stored
-		ranges = append(ranges, fmt.Sprintf("%s at offsets %d to %d", b.Partition, b.From, b.To-1))
-		unplanned = unplanned || b.Unplanned
-	}
-	const format = "Kafka has a new cluster ID, so it lacks up to %s that went to the previous cluster, unless they were copied. %s This concerns %s."
-	fix := fmt.Sprintf("To send the %s still stored, run `cistern drain replay --records %s`.", records(stored), api.PreviousCluster)
-	switch {
-	case unplanned && stored == 0:
-		c.raise(api.RecordsMaybeLost, format, records(total), "Retention has deleted them here.", human.Names(ranges))
-	case unplanned:
-		c.raise(api.RecordsMaybeLost, format, records(total), fix, human.Names(ranges))
-	case stored > 0:
-		c.raise(api.UpstreamAdvice, format, records(total), fix, human.Names(ranges))
-	}
 }
 
 // hasOutage reports whether the failure of this gateway's uplink is holding up records. In a site another

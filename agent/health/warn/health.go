@@ -69,10 +69,10 @@ type check struct {
 // finding is a condition that holds. A code may have several.
 type finding struct {
 	api.ActiveWarning
-	format string // identifies the condition
-	count  int    // how often it was raised
-	seen   time.Time
-	grace  time.Duration
+	condition string // usually the format of its sentences
+	count     int    // how often it was raised
+	seen      time.Time
+	grace     time.Duration
 }
 
 // maxRepeats is the number of partitions, devices or gateways that a finding describes.
@@ -81,14 +81,19 @@ const maxRepeats = 3
 // raise reports that a condition holds. format must consist of whole sentences. Calls with the same format add to
 // the same finding.
 func (c *check) raise(code api.Code, format string, args ...any) *finding {
-	f := find(c.findings, code, format)
+	return c.add(code, format, fmt.Sprintf(format, args...))
+}
+
+// add adds sentences to the finding for a condition.
+func (c *check) add(code api.Code, condition, sentences string) *finding {
+	f := find(c.findings, code, condition)
 	if f == nil {
-		f = &finding{ActiveWarning: api.ActiveWarning{Warning: code.Warning()}, format: format, seen: c.now}
+		f = &finding{ActiveWarning: api.ActiveWarning{Warning: code.Warning()}, condition: condition, seen: c.now}
 		c.findings = append(c.findings, f)
 	}
 	f.count++
 	if f.count <= maxRepeats {
-		f.Detail = strings.TrimSpace(f.Detail + " " + fmt.Sprintf(format, args...))
+		f.Detail = strings.TrimSpace(f.Detail + " " + sentences)
 	} else if f.count == maxRepeats+1 {
 		f.Detail += fmt.Sprintf(" There are more in `cistern status --json --node %s`.", c.Gateway.Name)
 	}
@@ -114,8 +119,8 @@ func (f *finding) about(gateway string) *finding {
 	return f
 }
 
-func find(all []*finding, code api.Code, format string) *finding {
-	if i := slices.IndexFunc(all, func(f *finding) bool { return f.Code == code && f.format == format }); i >= 0 {
+func find(all []*finding, code api.Code, condition string) *finding {
+	if i := slices.IndexFunc(all, func(f *finding) bool { return f.Code == code && f.condition == condition }); i >= 0 {
 		return all[i]
 	}
 	return nil
@@ -175,7 +180,7 @@ var logLevels = map[api.Severity]slog.Level{api.Failing: slog.LevelError, api.Wa
 func (h *Health) recordChanges(active []*finding, now time.Time) {
 	log := cmp.Or(h.Log, slog.New(slog.DiscardHandler))
 	for _, f := range active {
-		if find(h.active, f.Code, f.format) == nil {
+		if find(h.active, f.Code, f.condition) == nil {
 			log.Log(context.Background(), logLevels[f.Severity], f.Title, "code", string(f.Code), "detail", f.Detail)
 		}
 	}

@@ -102,6 +102,8 @@ func (c *check) checkParticipation() {
 		inactive("The other gateways have a newer version, so upgrade this one: %s.", s.Behind)
 	case s.Failure != "":
 		inactive("The site's metadata can't be written: %s. Free up space, or replace the disk.", s.Failure)
+	case s.HasNoQuorum() && s.Quorum.PendingFlush >= diskGrace: // Raft waits for the write, so it looks as if the others were silent
+		c.raise(api.DiskFailing, "A write of the site's metadata has been hanging for %s.", human.Age(s.Quorum.PendingFlush)).about(c.Gateway.Name).after(diskGrace)
 	case s.HasNoQuorum() && len(failedVoters) > 0: // they are alive in gossip, so they seem to count toward a majority
 		c.raise(api.SiteNoQuorum, "A gateway whose disk has failed can't vote. Stop it before you replace or remove it.").after(api.ElectionGrace)
 	case s.HasNoQuorum() && s.IsMajorityReachable() && needsSlowVoter: // a vote has to be flushed before it is sent

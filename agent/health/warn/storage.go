@@ -2,13 +2,11 @@ package warn
 
 import (
 	"cmp"
-	"slices"
 	"time"
 
 	"cistern/agent/api"
 	"cistern/gossip/base/flushtime"
 	"cistern/gossip/base/human"
-	"cistern/gossip/metadata"
 )
 
 // diskGrace allows for an SD card's internal garbage collection.
@@ -84,46 +82,6 @@ func (c *check) checkSpace() {
 		c.raise(api.DiskNearlyFull, "The file system has %s free, which leaves almost no space for a backlog.", human.Bytes(s.FreeBytes))
 	default:
 		c.raise(api.DiskNearlyFull, "The backlog uses %.0f %% of %s (%s).", 100*s.BacklogFraction(), human.Bytes(s.CapacityBytes), s.Forecast)
-	}
-}
-
-// checkLosses calls records lost only if they can be counted.
-func (c *check) checkLosses() {
-	for _, l := range slices.Backward(c.Storage.Lost) {
-		if l.Dismissed {
-			continue
-		}
-		id := metadata.PartitionID{Stream: metadata.Origin(l.Stream), Partition: l.Partition}
-		c.when(l.Records > 0, api.RecordsLost, "The disk lost %s of %s from offset %d on (noticed %s ago).", records(l.Records), id, l.First, human.Seconds(l.Seconds))
-		c.when(l.Unknown > 0, api.RecordsMaybeLost, "Up to %s at the end of %s can't be read, from offset %d on.", human.Bytes(l.Unknown), id, l.Last+1)
-	}
-	droppedHere := false
-	for _, s := range c.Streams {
-		if n := s.NewlyDropped(); n > 0 {
-			droppedHere = true
-			c.raise(api.RecordsLost, "A size or age limit has dropped %s of %s. Raise max_bytes in [storage], or the stream's retention.", records(n), cmp.Or(s.Origin, s.Name))
-		}
-	}
-	for _, l := range c.SiteLosses() {
-		bound := "records"
-		if l.Records > 0 {
-			bound = "up to " + records(l.Records)
-		}
-		switch l.Cause {
-		case metadata.LossDamaged:
-			c.when(l.Records > 0, api.RecordsLost, "The disk of %s lost %s.", l.Gateway, records(l.Records))
-			c.when(l.Records == 0, api.RecordsMaybeLost, "The end of the journal of %s can't be read.", l.Gateway)
-		case metadata.LossDropped: // replicas drop the same records, and the local count is more recent
-			c.when(!droppedHere, api.RecordsLost, "A size or age limit has dropped %s on %s.", records(l.Records), l.Gateway)
-		case metadata.LossUncleanElection:
-			c.raise(api.RecordsMaybeLost, "An unclean election may have left %s of %s behind on %s.", bound, l.Stream, l.Gateway)
-		case metadata.LossRecovered:
-			c.raise(api.RecordsMaybeLost, "The site was recovered at %s, and the missing gateways may have had %s that it lacks.", l.Gateway, bound)
-		case metadata.LossRolledBack:
-			c.raise(api.RecordsMaybeLost, "Gateways were restored from older images, which lack whatever the site had acknowledged without %s.", l.Gateway)
-		default:
-			c.raise(api.RecordsMaybeLost, "The previous disk of %s may have had the only copy of %s.", l.Gateway, bound)
-		}
 	}
 }
 

@@ -24,11 +24,10 @@ func (c *check) checkAll() {
 	c.checkStore()
 	c.checkDamage()
 	c.checkSpace()
-	c.checkLosses()
+	c.checkDoubts()
 	c.checkIncidents()
 	c.checkBoard()
 	c.checkUplink()
-	c.checkCluster()
 	c.checkDrain()
 	c.checkPacing()
 	c.checkGrowth()
@@ -56,8 +55,7 @@ func (c *check) checkIncidents() {
 		switch {
 		case x.Kind == incident.Panic:
 			c.raise(api.AssertionFailed, "The log reported this %s ago: %s.", ago, x.Text)
-		case x.Kind == incident.DiskDamage && c.Site == nil: // no replica can tell what is missing
-			c.when(len(c.Storage.Lost) == 0, api.RecordsMaybeLost, "The journal may be incomplete, although no record is known to be missing: %s.", x.Text)
+		case x.Kind == incident.DiskDamage && c.Site == nil: // without a replica, it is a doubt
 		case x.Seconds >= NoteTTL.Seconds():
 		case x.Kind == incident.TornCommit:
 			c.raise(api.RecentFault, "The journal's last commit was incomplete at startup. After a power cut this is normal, and its messages were not acknowledged. Otherwise replace the disk.")

@@ -45,18 +45,29 @@ func (s *Sink) Post(ctx context.Context, topic, key string, value []byte) error 
 // postTarget is a topic that Post writes to.
 type postTarget struct {
 	kafka.Topic
-	codec metadata.Codec // gzip, unless the topic has rejected it
+	codec    metadata.Codec // gzip, unless the topic has rejected it
+	connects uint32         // Sink.connects when the topic was looked up
+}
+
+func (to postTarget) partitionOf(key string) int32 {
+	return metadata.PartitionFor([]byte(key), int32(len(to.Partitions)))
 }
 
 func (s *Sink) post(ctx context.Context, name, key string, value []byte) error {
 	stored, _ := s.posts.Load(name)
 	to, known := stored.(postTarget)
 	if !known {
+		to.codec = metadata.CodecGzip
+	} else if err := s.client.Preconnect(ctx, to.Partitions[to.partitionOf(key)].Leader); err != nil {
+		return err
+	}
+	if !known || to.connects != s.connects.Load() { // a new connection may lead to another cluster
 		topic, err := s.openPosts(ctx, name)
 		if err != nil {
 			return err
 		}
-		to = postTarget{topic, metadata.CodecGzip}
+		to.Topic = topic
+		to.connects = s.connects.Load()
 	}
 	err := s.producePost(ctx, to, key, value)
 	if to.codec != metadata.CodecNone && mayBeCodecError(err) {
@@ -68,7 +79,7 @@ func (s *Sink) post(ctx context.Context, name, key string, value []byte) error {
 }
 
 func (s *Sink) producePost(ctx context.Context, to postTarget, key string, value []byte) error {
-	partition := metadata.PartitionFor([]byte(key), int32(len(to.Partitions)))
+	partition := to.partitionOf(key)
 	if len(value) == 0 {
 		value = nil // a tombstone
 	}
@@ -128,11 +139,18 @@ func (s *Sink) openPosts(ctx context.Context, name string) (kafka.Topic, error) 
 	}
 }
 
+// errOtherCluster keeps a report from a cluster that the gateway has not noticed yet. The report would call records
+// drained that this cluster lacks.
+var errOtherCluster = errors.New("the uplink leads to another cluster")
+
 // postTopic returns the metadata of a topic, or an error if the topic is currently unusable.
 func (s *Sink) postTopic(ctx context.Context, name string) (kafka.Topic, error) {
 	cluster, err := s.client.Metadata(ctx, name)
 	if err != nil {
 		return kafka.Topic{}, err
+	}
+	if known := s.uplink.Status().ClusterID; known != "" && known != cluster.ID {
+		return kafka.Topic{}, errOtherCluster
 	}
 	topic := cluster.Topics[name]
 	if topic.Err == nil && !topic.HasLeaders() {

@@ -1,8 +1,10 @@
 package kafkasink
 
 import (
+	"errors"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -100,3 +102,28 @@ func TestPostRejected(t *testing.T) {
 }
 
 var _ drain.Poster = (*Sink)(nil)
+
+// A report says what the upstream has, so it must not reach a new cluster before the gateway knows of that one.
+func TestPostToReplacedCluster(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		const topic = "reports"
+		c := fakeUpstream(t, kfake.ClusterID("a"), kfake.SeedTopics(1, topic))
+		g := c.gateway(setup{})
+		g.awaitUplink(status.UplinkUp)
+		await.NoError(t, g.sink.Post(t.Context(), topic, "plant/a", []byte("1")))
+		synctest.Sleep(time.Minute) // the sink has settled
+
+		c.fake.Close()
+		c.opts = append(c.opts, kfake.ClusterID("b"))
+		c.start()
+		synctest.Wait()
+		if err := g.sink.Post(t.Context(), topic, "plant/a", []byte("about a")); !errors.Is(err, errOtherCluster) || drain.KindOf(err) != drain.Retry {
+			t.Errorf("got %v, want an error that allows a retry", err)
+		}
+		await.True(t, func() bool { return g.sink.Uplink().ClusterID == "b" }, "the sink to notice the new cluster")
+		await.NoError(t, g.sink.Post(t.Context(), topic, "plant/a", []byte("about b")))
+		if got := c.records(topic, 0); len(got) != 1 || string(got[0].Value) != "about b" {
+			t.Errorf("got %d reports, want only the one about the new cluster", len(got))
+		}
+	})
+}

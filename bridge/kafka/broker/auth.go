@@ -340,7 +340,8 @@ func (s *Server) authenticate(ctx context.Context, c *client, message []byte) (r
 		return response, done, err
 	}
 	s.failures.Add(c.address(), time.Now())
-	s.report(c, problem.DevicesRejected, user, "a Kafka client: "+err.Error()+reason)
+	s.reportProblem(c, problem.Problem{Kind: problem.DevicesRejected, User: user, Reason: "a Kafka client: " + err.Error() + reason,
+		WrongPassword: errors.Is(err, auth.ErrBadCredentials) || errors.Is(err, errAuthFailed)})
 	if errors.Is(err, auth.ErrBadCredentials) {
 		err = errAuthFailed // don't reveal the name of the password file
 	}
@@ -398,9 +399,14 @@ func (s *Server) Warnings() []problem.Problem {
 
 // report counts a rejected client and reports it to the operator.
 func (s *Server) report(c *client, kind, user, reason string) {
+	s.reportProblem(c, problem.Problem{Kind: kind, User: user, Reason: reason})
+}
+
+func (s *Server) reportProblem(c *client, p problem.Problem) {
 	s.metrics.rejected.Inc()
 	if s.cfg.Problems != nil {
-		s.cfg.Problems.Report(problem.Problem{Kind: kind, User: user, Address: c.address().String(), Reason: reason})
+		p.Address = c.address().String()
+		s.cfg.Problems.Report(p)
 	}
 }
 

@@ -61,7 +61,7 @@ var placeholders = strings.NewReplacer(
 
 // otherPrograms lists what is in backquotes but not run: it changes the host, or the Kafka cluster that it names.
 // Package fleet adds the place to commands that start with sudo.
-var otherPrograms = regexp.MustCompile(`^(sudo |timedatectl$|-v cistern:|make docs$|mosquitto_pub -h |kafka-configs.sh --bootstrap-server |echo .* kcat -P -b )`)
+var otherPrograms = regexp.MustCompile(`^(sudo |timedatectl$|-v cistern:|make docs$|mosquitto_pub -h |kafka-configs.sh --bootstrap-server )`)
 
 // suggestions returns the commands of all warnings, each with the texts that follow it. TestMessages in package fleet
 // ensures that messages.txt has every sentence.

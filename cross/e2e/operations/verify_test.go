@@ -79,10 +79,6 @@ func (w *walk) anyReport(fits func(*api.Report) bool) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(w.reports)), fits)
 }
 
-func lacksDisk(r *api.Report) bool {
-	return slices.ContainsFunc(r.Warnings, func(a api.ActiveWarning) bool { return a.Code == api.RecordsMaybeLost })
-}
-
 // recordID is a parsed cistern.id.
 type recordID struct {
 	log, branch string
@@ -213,8 +209,13 @@ func (w *walk) checkVerify(ctx context.Context, upstream []fakekafka.Record, arr
 
 // isTrue reports whether a finding is true of each record that it names.
 func (w *walk) isTrue(f verify.Finding, a audit) bool {
-	if strings.Contains(f.Reason, string(api.RecordsMaybeLost)) {
-		return w.anyReport(lacksDisk)
+	if f.Warning == api.DiskMissing {
+		return w.hasSilentGateway()
+	}
+	if f.Warning != "" {
+		return w.anyReport(func(r *api.Report) bool {
+			return slices.ContainsFunc(r.Warnings, func(a api.ActiveWarning) bool { return a.Code == f.Warning })
+		})
 	}
 	if f.Kind == verify.Unknown && strings.Contains(f.Reason, "a copy of its disk") {
 		return a.hasForked(f.Log) || slices.ContainsFunc(w.gateways, func(g *gateway) bool { return g.diskGeneration > 0 })
