@@ -184,6 +184,42 @@ func TestLostEndThatWasDrained(t *testing.T) {
 	}
 }
 
+// With live_first, the end of a log is drained while an older backlog waits. If the disk loses that end, nothing is lost.
+func TestLostEndThatWasDrainedFirst(t *testing.T) {
+	const backlog = 100
+	p := metadata.PartitionID{Stream: metadata.DefaultStream}
+	a := newAgent(t, "")
+	offline := a.config
+	stop := run(t, a)
+	a.awaitMQTT(t)
+	for range backlog {
+		a.append(t, p, batch.Record{Value: noise(20_000)})
+	}
+	stop()
+
+	slow := newAgent(t, fmt.Sprintf("[uplink]\norder = 'live_first'\nbytes_per_second = '8KiB'\n[uplink.kafka]\nbrokers = ['%s']\n", newUpstream(t, 1).ListenAddrs()[0])).config
+	slow.Gateway = offline.Gateway
+	a = New(slow, "test", testLog(t))
+	stop = run(t, a)
+	a.awaitMQTT(t)
+	flows := func() []status.FlowStatus { return a.Status().Streams[0].Partitions[0].Flows }
+	await.True(t, func() bool { return a.Status().Uplink.Records > 0 }, "the backlog to start draining")
+	a.append(t, p, batch.Record{Value: []byte("live value")})
+	await.True(t, func() bool {
+		return slices.ContainsFunc(flows(), func(f status.FlowStatus) bool { return f.Position > backlog })
+	}, "the live record to be drained")
+	stop()
+	damage(t, offline.Gateway.Data, "live value")
+
+	a = New(offline, "test", testLog(t))
+	run(t, a)
+	a.awaitMQTT(t)
+	await.True(t, func() bool { return len(a.store.Unclean()) == 0 }, "the search for lost records")
+	if d := a.Status(); d.Streams[0].Lost > 0 || d.Streams[0].Backlog.Records == 0 {
+		t.Errorf("got %d lost records and a backlog of %d, want only a backlog", d.Streams[0].Lost, d.Streams[0].Backlog.Records)
+	}
+}
+
 // usedSegments returns the segment files of a closed journal that have records, oldest first.
 func usedSegments(t *testing.T, data string) (files []string) {
 	n, err := segstore.Inspect(data)

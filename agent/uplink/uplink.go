@@ -258,7 +258,7 @@ func (u *Upstream) startSessions(logs []*segstore.Log) error {
 			return err
 		}
 		drained, _ := stored.Cursor(log.Partition())
-		log.MarkDrained(drained)
+		log.MarkDrained(max(drained, drain.DrainedAhead(u.Cursors.Get(drain.StateKey(log.Partition())), log.EndOffset())))
 		session := drain.ProducerSession{Epoch: log.Epoch(), Standalone: true, StoreID: fmt.Sprintf("%x", u.store.ID())}
 		if _, err := storedDrainer(log, u.Cursors, session); err != nil {
 			return err

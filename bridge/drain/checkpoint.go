@@ -240,6 +240,16 @@ func DrainedOffset(stored []byte, log Log) (int64, error) {
 	return lowest, nil
 }
 
+// DrainedAhead returns the end of the records from offset on that live_first has drained ahead of an older backlog,
+// according to an encoded checkpoint. It returns 0 if there are none.
+func DrainedAhead(stored []byte, offset int64) int64 {
+	r, err := decodeCheckpoint(stored)
+	if err != nil || len(r.Older) == 0 || offset < r.Live.From {
+		return 0
+	}
+	return r.Live.reached()
+}
+
 // Backlog returns the number of records below end that, according to an encoded checkpoint, have been neither
 // drained nor discarded. It returns an error if the checkpoint is malformed or has an unsupported version.
 func Backlog(stored []byte, end int64) (int64, error) {
