@@ -125,6 +125,8 @@ func (g *Gateway) stillWarns(code api.Code, siteSize int, doubts []api.Doubt) bo
 		return false
 	case code == api.RecordsLost, code == api.RecordsMaybeLost:
 		return slices.ContainsFunc(doubts, func(d api.Doubt) bool { return d.Code() == code })
+	case api.HasDoubt(doubts, api.DoubtDiskMissing): // its advice would be applied to the new disk
+		return false
 	case g.State == Left, g.State == Dead:
 		return code.Definition().Effect == api.EffectMaybeLost && siteSize == 1
 	}
