@@ -137,7 +137,7 @@ func (l *Log) SinceDrop() time.Duration { return l.store.clock.since(l.get(&l.dr
 // deleted by local retention, as when the log is a copy that began at its start offset.
 func (l *Log) DeletedBefore() (t time.Time, ok bool) {
 	age := l.get(&l.deletedAge)
-	return l.store.clock.Wall().Add(-l.store.clock.since(age)), age > 0
+	return l.store.timeOfDay().Add(-l.store.clock.since(age)), age > 0
 }
 
 // Released returns the offset below which retention may free records. For a log that is never sent upstream,

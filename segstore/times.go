@@ -76,6 +76,20 @@ func (s *Store) mayHave(age int64, t segment.Times, time int64) bool {
 	if t >= segment.LatestTime(time) {
 		return true
 	}
-	sealed := s.clock.Wall().Add(maxClockError - s.clock.since(age))
+	sealed := s.timeOfDay().Add(maxClockError - s.clock.since(age))
 	return t&segment.TimesUnknown != 0 && sealed.UnixMilli() >= time
+}
+
+// timeOfDay returns the time according to the source of UseTime, or else to the wall clock. Without a time service, the
+// wall clock stays wrong after the gateway has learned the time.
+func (s *Store) timeOfDay() time.Time {
+	s.downtime.mu.Lock()
+	trusted := s.downtime.trusted
+	s.downtime.mu.Unlock()
+	if trusted != nil {
+		if reading := trusted(); !reading.Latest.IsZero() {
+			return reading.Latest
+		}
+	}
+	return s.clock.Wall()
 }

@@ -23,6 +23,8 @@ type timesTest struct {
 	times [2][]int64    // timestamps of each partition's records, as readers see them
 	open  time.Duration // how long the store has been open
 	off   time.Duration
+
+	isWallWrong bool // the store has the time only from UseTime
 }
 
 func (tt *timesTest) now() int64 { return (tt.open + tt.off).Milliseconds() + 1_700_000_000_000 }
@@ -107,6 +109,12 @@ func (tt *timesTest) reopen() {
 		tt.off += time.Duration(tt.Int64N(int64(time.Hour)))
 	}
 	tt.store = openStore(tt, tt.cfg)
+	if tt.isWallWrong {
+		tt.store.UseTime(func() (r TimeReading) {
+			r.Add(time.UnixMilli(tt.now()))
+			return r
+		})
+	}
 }
 
 func (tt *timesTest) run() {
@@ -152,9 +160,15 @@ func TestOffsetForTime(t *testing.T) {
 	}
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			m := &timesTest{T: t, Rand: rand.New(rand.NewPCG(seed, 0))}
+			m := &timesTest{T: t, Rand: rand.New(rand.NewPCG(seed, 0)), isWallWrong: seed%2 == 1}
+			wall := func() time.Time {
+				if m.isWallWrong {
+					return time.UnixMilli(m.now()).Add(-72 * time.Hour)
+				}
+				return time.UnixMilli(m.now())
+			}
 			m.cfg = Config{Dir: "store", FS: vfs.FS(vfstest.NewPowerCut()), SegmentBytes: MinSegmentBytes, MaxBytes: 200 * MinSegmentBytes,
-				Clock: Clock{Wall: func() time.Time { return time.UnixMilli(m.now()) }, Mono: func() time.Duration { return m.open }}}
+				Clock: Clock{Wall: wall, Mono: func() time.Duration { return m.open }}}
 			m.run()
 		})
 	}
