@@ -158,6 +158,7 @@ func (a *Agent) openKept() error {
 		Records:   a.ingest,
 		Table:     a.tables.Open(kept.TableConfig()),
 		IsDiskLow: a.isDiskLow,
+		Shaper:    a.time.Shaper(),
 		Logger:    a.log,
 	})
 	return nil
@@ -225,7 +226,8 @@ func (a *Agent) openRollouts() error {
 }
 
 func (a *Agent) tailSource() *tail.Source {
-	return &tail.Source{Store: a.store, Image: a.site.SharedImage, Log: a.site.OpenLog, DLQ: a.kept.TailLetters, KeptFrom: a.kept.Start, Interest: a.interest}
+	return &tail.Source{Store: a.store, Image: a.site.SharedImage, Log: a.site.OpenLog, DLQ: a.kept.TailLetters, KeptFrom: a.kept.Start,
+		Clock: a.time, Interest: a.interest}
 }
 
 // Pending commands may pin up to 1/pinDivisor of the store, capped at maxPinBytes.

@@ -75,7 +75,7 @@ type SkipResponse struct {
 	First     int64     `json:"first_offset"`
 	Next      int64     `json:"next_offset"`
 	Records   int64     `json:"records"`
-	FirstTime time.Time `json:"first_time,omitzero"` // of the first record; zero if it can't be read
+	FirstTime time.Time `json:"first_time,omitzero"` // of the first record; zero if it can't be read, or its time is unknown
 	LastTime  time.Time `json:"last_time,omitzero"`  // of the last record; likewise
 }
 

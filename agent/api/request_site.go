@@ -53,7 +53,7 @@ type Invitation struct {
 	Code string        `json:"code,omitempty"` // set in the response
 }
 
-// GetClock tells another gateway of the site when this one booted.
+// GetClock tells another gateway of the site when this one booted, and a command what time it is there.
 var GetClock = query[ClockReading](Route{Pattern: "GET /api/v1/clock"})
 
 // ClockReading is the response of GetClock.
@@ -61,4 +61,6 @@ type ClockReading struct {
 	Boot   string `json:"boot"`              // name of the gateway's current boot
 	Uptime int64  `json:"uptime_ms"`         // time since that boot
 	BootAt int64  `json:"boot_at,omitempty"` // in Unix ms; 0 if neither its clock nor its upstream can tell
+	// Now is the time from which the ages of records count: the true time, or the wall clock's until that is known. 0.10.0 omits it.
+	Now time.Time `json:"now,omitzero"`
 }

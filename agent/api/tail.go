@@ -41,6 +41,8 @@ type TailRecord struct {
 	Value       *string      `json:"value"`
 	ValueBase64 []byte       `json:"value_base64,omitempty"`
 	Headers     []TailHeader `json:"headers,omitempty"`
+	// TimeUncertain means that Time is from a clock that was not set, and can't be corrected, or not yet.
+	TimeUncertain bool `json:"time_uncertain,omitempty"`
 }
 
 // TailHeader is one header of a record.

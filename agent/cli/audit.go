@@ -11,6 +11,7 @@ import (
 
 	"cistern/agent/admin/audit"
 	"cistern/agent/api"
+	"cistern/agent/host/clock"
 	"cistern/agent/host/privdrop"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
@@ -18,7 +19,8 @@ import (
 )
 
 const auditHelp = `Audit prints the site's audit log, oldest record first: who changed something or
-exported data, when, and with what result.
+exported data, when, and with what result. A time with ? is from a clock that
+was not set.
 
     $ cistern audit
     $ cistern audit --json --follow
@@ -73,7 +75,11 @@ func showAuditRecord(w io.Writer, r *audit.Record) error {
 	if r.From != "" {
 		who += " from " + r.From
 	}
-	line := fmt.Sprintf("%s  %s  %s  %s  %s", r.Time.Local().Format("2006-01-02 15:04:05"), r.Gateway, who, r.Action, r.Result)
+	when := formatTime(r.Time)
+	if r.Clock == clock.Unset || r.Clock == clock.Unsynced {
+		when += "?"
+	}
+	line := fmt.Sprintf("%s  %s  %s  %s  %s", when, r.Gateway, who, r.Action, r.Result)
 	if r.Details != nil {
 		details, _ := json.Marshal(r.Details) // it was decoded from JSON
 		line += "  " + string(details)

@@ -2,8 +2,10 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"os/signal"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -127,6 +129,21 @@ func (f *selectionFlags) parse(r *api.ReplayRequest, now time.Time) error {
 	return nil
 }
 
+// gatewayTime returns the time before which the ages among the given TIME arguments lie. That is the gateway's, because this host's
+// clock may be the wrong one whose timestamps the gateway has corrected.
+func gatewayTime(ctx context.Context, client *api.Client, times ...string) time.Time {
+	isAge := func(s string) bool {
+		_, err := config.ParseDuration(s)
+		return s == "now" || (s != "" && err == nil)
+	}
+	if slices.ContainsFunc(times, isAge) {
+		if r, err := api.GetClock.Send(ctx, client); err == nil && !r.Now.IsZero() { // the next request reports the error
+			return r.Now.Local()
+		}
+	}
+	return time.Now()
+}
+
 // parseTime parses "now", an age before now, a date with an optional time and zone, or a Unix time in seconds
 // or milliseconds. The default zone is that of now.
 func parseTime(s string, now time.Time) (t time.Time, ok bool) {
@@ -158,6 +175,9 @@ type replayResult struct {
 }
 
 func (f *replayFlags) run(c *cobra.Command, client *api.Client, _ []string) error {
+	if err := f.check(gatewayTime(c.Context(), client, f.since, f.until)); err != nil {
+		return err
+	}
 	meter := replayMeter{progressBar: newProgressBar(c.ErrOrStderr())}
 	ctx := c.Context()
 	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it

@@ -52,7 +52,7 @@ func newDrainSkip() *cobra.Command {
 			}
 		}
 		if len(selection.topics) > 0 || selection.since != "" || selection.until != "" {
-			q, err := backlogQuery(&selection, args, to)
+			q, err := backlogQuery(&selection, args, to, gatewayTime(c.Context(), client, selection.since, selection.until))
 			if err != nil {
 				return err
 			}
@@ -86,12 +86,12 @@ func newDrainSkip() *cobra.Command {
 }
 
 // backlogQuery returns the query for a skip by topic or time.
-func backlogQuery(f *selectionFlags, args []string, to string) (q api.BacklogQuery, err error) {
+func backlogQuery(f *selectionFlags, args []string, to string, now time.Time) (q api.BacklogQuery, err error) {
 	if to != "" && to != "end" {
 		return q, usageError("limit the range with --until", "--to can't be combined with --topic, --since or --until")
 	}
 	var r api.ReplayRequest
-	if err := f.parse(&r, time.Now()); err != nil {
+	if err := f.parse(&r, now); err != nil {
 		return q, err
 	}
 	streams := slices.Concat(args, f.streams)

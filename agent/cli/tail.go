@@ -35,8 +35,11 @@ match, --since with those since a time, and --from beginning with the oldest.
 With none of these, --until starts with the oldest, and --follow=false prints
 the last 10. With either, tail ends at the last stored record, and fails if
 any may be missing. TIME is an age such as 10m or 2d, or a local time such as
-"2026-03-01 14:00". It is compared with the records' timestamps, which come from
-the gateways' clocks.
+"2026-03-01 14:00".
+
+Times from a clock that was not set are corrected, as they are for Kafka. If
+that is impossible, the time is followed by ?, and --since and --until print
+the record if it may be in their range.
 
 The stream cistern.rejected holds the messages that the site has rejected and
 keeps, each with the reason: the client has no permission to publish to its
@@ -50,11 +53,13 @@ prints the records of all gateways.
 
 With --json each line is a record with stream, partition, offset, time, topic,
 key, headers and value. A payload that is not text is in value_base64. The
-value is then null, as it is for a record without a payload.
+value is then null, as it is for a record without a payload. time_uncertain
+takes the place of the ?.
 
 --csv is for spreadsheets. Times are in UTC, binary values begin with base64:,
-and a ' is put before text that could run as a formula. If tail fails, the last
-row begins with INCOMPLETE.
+and a ' is put before text that could run as a formula. The column time_note
+says if a time is uncertain. If records may be missing, the last row begins
+with INCOMPLETE.
 `
 
 // defaultTailRecords is the default of -n with --follow=false, as in tail(1).
@@ -73,7 +78,7 @@ func newTail() *cobra.Command {
 		if len(args) > 0 {
 			q.Filter = args[0]
 		}
-		if err := checkTail(&q, from, since, until); err != nil {
+		if err := checkTail(&q, from, since, until, gatewayTime(c.Context(), client, since, until)); err != nil {
 			return err
 		}
 		if asJSON && asCSV {
@@ -91,9 +96,14 @@ func newTail() *cobra.Command {
 		}
 		out := c.OutOrStdout()
 		p := newColors(out)
+		isExplained := false
 		return runTail(c.Context(), client, q, func(r *api.TailRecord) error {
 			if asJSON {
 				return json.NewEncoder(out).Encode(r)
+			}
+			if r.TimeUncertain && !isExplained {
+				isExplained = true
+				writeLine(c.ErrOrStderr(), "A time with ? is uncertain: the gateway's clock was not set.")
 			}
 			return showRecord(out, p, r)
 		})
@@ -123,17 +133,17 @@ func rejectFollowValue(c *cobra.Command, args []string) error {
 	return nil
 }
 
-func checkTail(q *api.TailQuery, from, since, until string) error {
+func checkTail(q *api.TailQuery, from, since, until string, now time.Time) error {
 	q.Beginning = from == "beginning"
 	if since != "" {
 		var ok bool
-		if q.Since, ok = parseTime(since, time.Now()); !ok {
+		if q.Since, ok = parseTime(since, now); !ok {
 			return usageError(timeHint, "--since is %q, which is not a time", since)
 		}
 	}
 	if until != "" {
 		var ok bool
-		if q.Until, ok = parseTime(until, time.Now()); !ok {
+		if q.Until, ok = parseTime(until, now); !ok {
 			return usageError(timeHint, "--until is %q, which is not a time", until)
 		}
 		q.Follow = false
@@ -143,7 +153,7 @@ func checkTail(q *api.TailQuery, from, since, until string) error {
 		return usageError("ages count back from now, as in --since 2h --until 1h", "--until is %s, which is before --since", formatTime(q.Until))
 	case !q.Beginning && from != "end":
 		return usageError("", "--from is %q; it must be beginning or end", from)
-	case q.Follow && q.Since.After(time.Now()):
+	case q.Follow && q.Since.After(now):
 		return usageError("for a time in the past, give an age such as --since 10m", "--since is %s, which is in the future", formatTime(q.Since))
 	case q.Last < 0:
 		return usageError("", "-n is %d; it must not be negative", q.Last)
@@ -194,6 +204,10 @@ func showRecord(w io.Writer, p colors, r *api.TailRecord) error {
 		value = p.yellow("rejected: "+human.Printable(reason)) + "  " + value
 	}
 	topic := cmp.Or(r.Topic, "-") // records of Kafka clients may have none
-	_, err := fmt.Fprintf(w, "%s  %s  %s\n", p.dim(r.Time.Local().Format("2006-01-02 15:04:05.000")), p.bold(human.Printable(topic)), value)
+	when := p.dim(r.Time.Local().Format("2006-01-02 15:04:05.000"))
+	if r.TimeUncertain {
+		when += p.yellow("?")
+	}
+	_, err := fmt.Fprintf(w, "%s  %s  %s\n", when, p.bold(human.Printable(topic)), value)
 	return err
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/agent/api"
+	"cistern/bridge/drain/rebatch"
 	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -26,7 +27,8 @@ type Config struct {
 	Site     Site
 	Replicas *replica.Manager
 	Records  *ingest.Accumulator
-	Table    *table.Table // see TableConfig
+	Table    *table.Table    // see TableConfig
+	Shaper   *rebatch.Shaper // corrects the timestamps of the dead letters that are shown; may be nil
 
 	IsDiskLow func() bool // whether any gateway may soon run out of space for its backlog
 	Logger    *slog.Logger

@@ -46,7 +46,7 @@ func (l *Letters) describe(d *api.Document) *api.DLQ {
 	for i := range out.Reasons { // the most recent one is last
 		reason := &out.Reasons[i]
 		if one := latest[reason.Reason]; one != nil {
-			records, n, _ := l.read(log, one) // the count matters more than the example
+			records, n, _, _ := l.read(log, one) // the count matters more than the example
 			reason.Detail = n.Detail
 			out.Last = reason.Last
 			out.Reason = human.OneLine(n.Detail)
@@ -65,26 +65,28 @@ func (l *Letters) describe(d *api.Document) *api.DLQ {
 }
 
 // read returns the records of a letter, with the offsets that they had, and its note. A damaged batch becomes the value of one
-// record. There are no records if the letter is gone.
-func (l *Letters) read(log *segstore.Log, one *letter) (records []batch.Record, n note, err error) {
+// record. There are no records if the letter is gone. isUndated is as for [tail.Record].
+func (l *Letters) read(log *segstore.Log, one *letter) (records []batch.Record, n note, isUndated bool, err error) {
 	stored, err := logreader.RecordAt(repaired{log, l.cfg}, one.offset)
 	if stored == nil {
-		return nil, n, err
+		return nil, n, false, err
 	}
 	n = noteOf(stored)
 	damaged := []batch.Record{{Offset: n.First, Timestamp: stored.Timestamp, Value: stored.Value}}
 	if n.IsDamaged {
-		return damaged, n, nil
+		return damaged, n, false, nil
 	}
+	l.cfg.Shaper.Correct(stored.Value)      // the time may have become known since
+	h, _ := batch.ParseHeader(stored.Value) // Records finds the same error
 	for r, err := range batch.Records(stored.Value, batch.MaxDecodedBytes) {
 		if err != nil {
-			return damaged, n, nil
+			return damaged, n, false, nil
 		}
 		r.Offset = n.First + int64(len(records))
 		r.Headers = slices.Clone(r.Headers)
 		records = append(records, r)
 	}
-	return records, n, nil
+	return records, n, h.ClockUnset(), nil
 }
 
 // tailInterval is how often a tail that follows the queue checks for new letters.
@@ -129,13 +131,13 @@ func (l *Letters) tail(ctx context.Context, q api.TailQuery, emit tail.Emit) err
 }
 
 func (l *Letters) emit(log *segstore.Log, one *letter, filter string, emit tail.Emit) error {
-	records, n, err := l.read(log, one)
+	records, n, isUndated, err := l.read(log, one)
 	for i := 0; i < len(records) && err == nil; i++ {
 		r := &records[i]
 		if filter != "#" && !packet.Match(filter, record.TopicOf(r)) {
 			continue
 		}
-		out := tail.Record(metadata.PartitionID{Stream: metadata.DLQStream, Partition: n.Origin.Partition}, r)
+		out := tail.Record(metadata.PartitionID{Stream: metadata.DLQStream, Partition: n.Origin.Partition}, r, isUndated)
 		out.Headers = append(out.Headers, api.TailHeader{Key: record.HeaderRejected, Value: fmt.Sprintf("%s: %s: %s", n.Origin, n.Reason, human.OneLine(n.Detail))})
 		err = emit(out)
 	}

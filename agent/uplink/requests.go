@@ -239,8 +239,8 @@ func (u *Upstream) SkipDrain(ctx context.Context, req api.SkipRequest) (api.Skip
 	}
 	response := api.SkipResponse{First: skipped.First, Next: skipped.Next, Records: skipped.Records}
 	if skipped.Records > 0 {
-		response.FirstTime, _ = batchTimes(log, skipped.First)
-		_, response.LastTime = batchTimes(log, skipped.Next-1)
+		response.FirstTime, _ = u.batchTimes(log, skipped.First)
+		_, response.LastTime = u.batchTimes(log, skipped.Next-1)
 	}
 	return response, nil
 }

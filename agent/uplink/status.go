@@ -2,7 +2,6 @@ package uplink
 
 import (
 	"slices"
-	"sync"
 	"time"
 
 	"cistern/agent/api"
@@ -11,13 +10,12 @@ import (
 	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
-	"cistern/segstore/batch"
 	"cistern/segstore/replica"
 )
 
 // Describe adds the uplink, the streams with their backlog, and the kept records to d.
 func (u *Upstream) Describe(d *api.Document) {
-	d.Uplink, d.Streams = u.uplinkStatus(time.Now())
+	d.Uplink, d.Streams = u.uplinkStatus()
 	d.PossibleDuplicates = drain.LoadPossibleDuplicates(notes{u.store})
 	d.Restamped = drain.LoadRestamped(notes{u.store})
 	u.cfg.Kept.Describe(d)
@@ -55,7 +53,7 @@ func (u *Upstream) SendingOrphans() []string {
 func (u *Upstream) DropsLargePackets() bool { return u.network.DropsLargePackets() }
 
 // uplinkStatus returns the status of the uplink, and of all streams.
-func (u *Upstream) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
+func (u *Upstream) uplinkStatus() (status.Uplink, []api.Stream) {
 	out := status.Uplink{State: status.UplinkNone}
 	drains := map[metadata.PartitionID]status.PartitionDrain{}
 	if u.Drain != nil {
@@ -76,7 +74,7 @@ func (u *Upstream) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
 	}
 	streams := []api.Stream{}
 	for _, c := range u.streams() {
-		s := u.streamStatus(c, &out, drains, maybeAcked, now)
+		s := u.streamStatus(c, &out, drains, maybeAcked)
 		if metadata.IsOrphan(c.Name) || u.site.IsOutside() {
 			hasDropped := slices.ContainsFunc(s.Partitions, func(p api.Partition) bool { return p.NewlyDropped > 0 })
 			if s.Backlog.Records == 0 && !hasDropped && !u.hasUncountedRecords(c.Name) {
@@ -106,7 +104,7 @@ func (u *Upstream) streams() (all []metadata.StreamConfig) {
 }
 
 func (u *Upstream) streamStatus(c metadata.StreamConfig, uplink *status.Uplink, drains map[metadata.PartitionID]status.PartitionDrain,
-	maybeAcked map[metadata.PartitionID]int64, now time.Time) api.Stream {
+	maybeAcked map[metadata.PartitionID]int64) api.Stream {
 	out := api.Stream{Name: c.Name, Lane: c.Lane, SiteOnly: !c.Drains(), Backlog: api.Backlog{OldestSeconds: -1}, Partitions: []api.Partition{}}
 	out.Undeclared = u.Retirer.isUndeclared(u.site.Image(), c.Name)
 	for n := range c.Partitions {
@@ -125,7 +123,7 @@ func (u *Upstream) streamStatus(c metadata.StreamConfig, uplink *status.Uplink, 
 			p.Dropped = log.Dropped()
 			p.NewlyDropped = log.NewlyDropped()
 			p.DroppedSeconds = log.SinceDrop().Seconds()
-			p.Backlog = u.backlog(log, &p, now)
+			p.Backlog = u.backlog(log, &p)
 			if drain.MayLinger(c.Name, c.Lane) && u.isLingering(uplink, log, &p) {
 				p.Backlog.Lingering = p.Backlog.Records
 			}
@@ -174,7 +172,7 @@ func (u *Upstream) maybeAckedBacklog(log *segstore.Log, p *api.Partition) api.Ba
 }
 
 // backlog returns the records below a partition's high watermark that have not reached the upstream yet.
-func (u *Upstream) backlog(log *segstore.Log, p *api.Partition, now time.Time) api.Backlog {
+func (u *Upstream) backlog(log *segstore.Log, p *api.Partition) api.Backlog {
 	first := max(p.StartOffset, p.Cursor, log.Released())
 	isStale := u.isCursorStale(log, p, first)
 	if isStale {
@@ -192,8 +190,8 @@ func (u *Upstream) backlog(log *segstore.Log, p *api.Partition, now time.Time) a
 	}
 	b.AtMost = isStale || p.LagIsBound
 	b.Bytes = int64(float64(log.Bytes()) * float64(b.Records) / float64(p.HighWatermark-p.StartOffset))
-	if at := u.recordTime(log, first); !at.IsZero() {
-		b.OldestSeconds = max(0, now.Sub(at).Seconds())
+	if age, ok := u.recordAge(log, first); ok {
+		b.OldestSeconds = age.Seconds()
 	}
 	return b
 }
@@ -223,46 +221,4 @@ func (u *Upstream) isCursorStale(log *segstore.Log, p *api.Partition, cursor int
 		return false
 	}
 	return !drain.IsRewound(u.store.State().Get(drain.StateKey(log.Partition()))) // see SaveCursors
-}
-
-// timeCache holds the time of one record for each partition, so that the status of an idle log reads nothing.
-type timeCache struct{ byPartition sync.Map }
-
-type cachedTime struct {
-	offset int64
-	time   time.Time
-}
-
-// get calls read only if the offset has changed, or the last result was zero.
-func (c *timeCache) get(p metadata.PartitionID, offset int64, read func() time.Time) time.Time {
-	if known, ok := c.byPartition.Load(p); ok && known.(cachedTime).offset == offset {
-		return known.(cachedTime).time
-	}
-	t := read()
-	if !t.IsZero() {
-		c.byPartition.Store(p, cachedTime{offset, t})
-	}
-	return t
-}
-
-// recordTime returns the time of the record at an offset, or zero if it can't be read.
-func (u *Upstream) recordTime(log *segstore.Log, offset int64) time.Time {
-	return u.ages.get(log.Partition(), offset, func() time.Time {
-		first, _ := batchTimes(log, offset)
-		return first
-	})
-}
-
-// batchTimes returns the times of the first and last record in the batch that contains offset, or zero times
-// if it can't be read.
-func batchTimes(log *segstore.Log, offset int64) (first, last time.Time) {
-	b, err := log.ReadUnsynced(offset, nil, 0)
-	if err != nil {
-		return first, last
-	}
-	h, err := batch.ParseHeader(b)
-	if err != nil {
-		return first, last
-	}
-	return time.UnixMilli(h.BaseTimestamp).UTC(), time.UnixMilli(h.MaxTimestamp).UTC()
 }

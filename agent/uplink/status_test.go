@@ -56,11 +56,11 @@ func TestBacklog(t *testing.T) {
 	a.append(t, p, batch.Record{Key: []byte("t"), Timestamp: time.Now().UnixMilli()})
 	part := got
 	part.HighWatermark, part.Cursor, part.Lag = 4, 3, 1
-	if b := a.backlog(a.store.Log(p), &part, time.Now()); b.Records != 1 || b.OldestSeconds > 60 {
+	if b := a.backlog(a.store.Log(p), &part); b.Records != 1 || b.OldestSeconds > 60 {
 		t.Errorf("backlog after 3 of 4 records were drained: got %+v, want 1 new record", b)
 	}
 	part.Cursor, part.Lag = 4, 0
-	if b := a.backlog(a.store.Log(p), &part, time.Now()); b != (api.Backlog{OldestSeconds: -1}) {
+	if b := a.backlog(a.store.Log(p), &part); b != (api.Backlog{OldestSeconds: -1}) {
 		t.Errorf("backlog after all records were drained: got %+v, want none", b)
 	}
 }
@@ -107,7 +107,7 @@ func TestAdoptedStreamWithoutHighWatermark(t *testing.T) {
 
 		var d api.Document
 		u := newUpstream(Config{File: &config.Config{}, Store: store, Site: siteWithImage{image: image}, Replicas: replicas, Logger: sinktest.Logger()})
-		d.Uplink, d.Streams = u.uplinkStatus(time.Now())
+		d.Uplink, d.Streams = u.uplinkStatus()
 		if len(d.Streams) != 1 || d.Streams[0].Partitions[0].HighWatermark != 0 {
 			t.Errorf("got streams %+v, want the adopted one, with its record above the high watermark", d.Streams)
 		}
@@ -126,7 +126,7 @@ func TestBacklogAfterFailover(t *testing.T) {
 	check := func(who string, d status.PartitionDrain, records int64, atMost bool) {
 		t.Helper()
 		var sum api.Backlog
-		sum.Add(a.backlog(log, &api.Partition{HighWatermark: 10, PartitionDrain: d}, time.Now()))
+		sum.Add(a.backlog(log, &api.Partition{HighWatermark: 10, PartitionDrain: d}))
 		if sum.Records != records || sum.AtMost != atMost {
 			t.Errorf("%s: got %+v, want %d records and AtMost %t", who, sum, records, atMost)
 		}
@@ -177,7 +177,7 @@ func TestBacklogIncludesMaybeAcked(t *testing.T) {
 
 				var d api.Document
 				u := newUpstream(Config{File: &config.Config{}, Store: store, Site: siteWithImage{image: image}, Replicas: replicas, Logger: sinktest.Logger()})
-				d.Uplink, d.Streams = u.uplinkStatus(time.Now())
+				d.Uplink, d.Streams = u.uplinkStatus()
 				if got := d.BacklogTotal().Count(); got != c.want {
 					t.Errorf("got a backlog of %s, want %s: %+v", got, c.want, d.Streams)
 				}

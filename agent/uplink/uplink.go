@@ -52,6 +52,8 @@ type Retained interface {
 type Timekeeper interface {
 	BootAt(boot string) (unixMilli int64, ok bool)
 	ExpectsTime() bool
+	Now() (now time.Time, isKnown bool)
+	Shaper() *rebatch.Shaper
 }
 
 // Site is the gateway's site. It is implemented by site.Site, where the methods are documented.
@@ -96,6 +98,7 @@ type Upstream struct {
 	peerFailedAt atomic.Pointer[time.Time] // when it last returned true
 	retries      *retries                  // nil without an uplink
 	ages         timeCache                 // of the first undrained records
+	oldestStored timeCache                 // when those were stored; see recordAge
 	lastDrained  timeCache                 // of the last drained records
 	replaying    chan struct{}             // holds a value while a replay runs here
 }
@@ -180,7 +183,7 @@ func (u *Upstream) Flush() {
 		return
 	}
 	var d api.Document
-	_, d.Streams = u.uplinkStatus(time.Now())
+	_, d.Streams = u.uplinkStatus()
 	u.Drain.EndLinger()
 	deadline := time.Now().Add(flushTimeout)
 	for s, p := range d.Partitions() {
@@ -291,7 +294,7 @@ func (u *Upstream) addRestamped(p metadata.PartitionID, records int64) {
 func (u *Upstream) drainConfig() drain.Config {
 	c := drain.Config{
 		Sink: u.sink, State: u.retries, DLQ: u.retries, NextDeadLetter: u.cfg.Kept.Letters.Next, Limiter: u.limiter,
-		Shaper: rebatch.New(rebatch.Config{BootAt: u.cfg.Time.BootAt}), ExpectsTime: u.cfg.Time.ExpectsTime,
+		Shaper: u.cfg.Time.Shaper(), ExpectsTime: u.cfg.Time.ExpectsTime,
 		Linger: u.config.Uplink.Linger, Envelope: u.config.Uplink.Envelope, AddsIDs: u.config.MQTT.HasHeader(record.HeaderID), Logger: u.log,
 		CutOff: u.Cursors.IsCutOff, AwaitsOlder: u.Orphans.AwaitsOlder, IsStalled: u.Orphans.IsStalled, Repairer: u.cfg.Replicas.Repairer(),
 		LaneFor:              func(stream string) string { return u.stream(metadata.Origin(stream)).Lane },

@@ -20,6 +20,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/pace"
+	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/status"
 	"cistern/gossip/base/await"
@@ -56,6 +57,8 @@ type noHistory struct{}
 
 func (noHistory) BootAt(string) (int64, bool)   { return 0, false }
 func (noHistory) ExpectsTime() bool             { return false }
+func (noHistory) Now() (time.Time, bool)        { return time.Now(), true }
+func (noHistory) Shaper() *rebatch.Shaper       { return nil }
 func (noHistory) IsCurrent(string, []byte) bool { return false }
 
 // fakeSite is what Cursors need of a site.

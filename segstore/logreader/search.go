@@ -10,6 +10,8 @@ type Search struct {
 	Log Log
 	// IsLate reports whether a batch is at or after the time, usually by its MaxTimestamp.
 	IsLate func(*Batch) bool
+	// IsUndated, if set, reports whether a batch's timestamps mean nothing. It then counts like a gap.
+	IsUndated func(*Batch) bool
 	// Index, if set, returns the first offset at or after from that may be late; see [segstore.Log.OffsetForTime].
 	// The result then holds for any order of timestamps. Without it the search is binary, which takes few reads
 	// of a log on another gateway, but assumes that all early batches precede the late ones.
@@ -35,10 +37,14 @@ func (s Search) First(ctx context.Context, from, end int64) (offset int64, err e
 			low = probe
 			r.MaxBytes = indexedBytes
 		}
-		// Read on until a batch has moved one of the bounds past the probe. Only gaps make that take several reads.
+		// Read on until a batch has moved one of the bounds past the probe. Only gaps and undated batches make that take several reads.
 		for r.Next = probe; low <= probe && r.Next < high; {
 			for b, gap := range r.Batches() {
 				if gap != nil {
+					continue
+				}
+				if s.IsUndated != nil && s.IsUndated(b) {
+					r.MaxBytes = indexedBytes // more of them are likely to follow
 					continue
 				}
 				if s.IsLate(b) {

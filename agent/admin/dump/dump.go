@@ -117,6 +117,6 @@ func (d Decoder) describeBatch(out *Frame, p metadata.PartitionID, b []byte) {
 			out.Problem = err.Error()
 			return
 		}
-		out.Records = append(out.Records, *tail.Record(p, &r))
+		out.Records = append(out.Records, *tail.Record(p, &r, h.ClockUnset()))
 	}
 }

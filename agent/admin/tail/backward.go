@@ -31,6 +31,8 @@ type Message struct {
 	Value     []byte // the first Selection.ValueBytes of the payload
 	Size      int    // of the whole payload, in bytes
 	Retain    bool
+
+	TimeUncertain bool // see api.TailRecord
 }
 
 // messageOverhead is the size of a Message in bytes, without its topic and value.
@@ -49,6 +51,7 @@ type Selection struct {
 // is not safe for concurrent use.
 type Backward struct {
 	Selection
+	selects func(l *Range, r *batch.Record, isUndated bool) bool // calls Match, unless a tail has replaced it
 	logs    []*backwardLog
 	total   int64 // the number of records in the ranges
 	skipped error
@@ -66,6 +69,7 @@ type backwardLog struct {
 // NewBackward returns a reader for the given ranges, which must have an End. It does not modify them.
 func NewBackward(ranges []*Range, s Selection) *Backward {
 	b := &Backward{Selection: s}
+	b.selects = func(_ *Range, r *batch.Record, _ bool) bool { return s.Match(r) }
 	for _, r := range ranges {
 		b.logs = append(b.logs, &backwardLog{Range: *r, reached: math.MaxInt64, chunk: firstChunkRecords})
 		b.total += max(0, r.End-r.Next)
@@ -212,13 +216,15 @@ func (b *Backward) readChunk(ctx context.Context, l *backwardLog) error {
 func (b *Backward) readBatches(l *backwardLog, c *chunk) error {
 	const typicalBatchBytes = 512 // of a single reading
 	reader := &b.reader
-	reader.Log = l.paced()
+	reader.Log = paced(l.Log)
 	reader.Next = c.next
 	reader.MaxBytes = int(min((c.end-c.next)*typicalBatchBytes, maxReadBytes))
+	isUndated := false
 	reader.Select = func(stored *logreader.Batch) bool {
 		if reader.Next >= c.end {
 			return false
 		}
+		isUndated = stored.ClockUnset()
 		c.time = cmp.Or(c.time, stored.MaxTimestamp)
 		c.readBytes += len(stored.Encoded)
 		return stored.Codec() != metadata.CodecNone || bytes.Contains(stored.Encoded, b.Contains)
@@ -228,9 +234,10 @@ func (b *Backward) readBatches(l *backwardLog, c *chunk) error {
 		if isOverfull || reader.Next >= c.end {
 			break
 		}
-		if gap == nil && b.Match(r) {
+		if gap == nil && b.selects(&l.Range, r, isUndated) {
 			m := Message{Partition: l.Partition, Offset: r.Offset, Time: r.Timestamp, Topic: record.TopicOf(r),
-				Value: bytes.Clone(r.Value[:min(len(r.Value), b.ValueBytes)]), Size: len(r.Value), Retain: r.IsRetained()}
+				Value: bytes.Clone(r.Value[:min(len(r.Value), b.ValueBytes)]), Size: len(r.Value), Retain: r.IsRetained(),
+				TimeUncertain: isUndated || arrivedUncorrected(r)}
 			c.found = append(c.found, m)
 			c.foundBytes += messageOverhead + len(m.Topic) + len(m.Value)
 		}

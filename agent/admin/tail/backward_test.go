@@ -144,7 +144,7 @@ func TestSeekReadsLittle(t *testing.T) {
 			logs[1].Append(logtest.Record(i*1000, "b", ""))
 		}
 		var got []string
-		all := &tail{filter: "a", since: q.Since, logs: rangesOf(logs...), emit: func(r *api.TailRecord) error {
+		all := &tail{filter: "a", period: period{since: q.Since}, logs: rangesOf(logs...), emit: func(r *api.TailRecord) error {
 			got = append(got, *r.Value)
 			return nil
 		}}

@@ -15,7 +15,7 @@ import (
 )
 
 // csvHeader starts with a byte order mark, without which Excel does not read a file as UTF-8.
-const csvHeader = "\uFEFFtime_utc,topic,value,stream,partition,offset,key,client\n"
+const csvHeader = "\uFEFFtime_utc,topic,value,stream,partition,offset,key,client,time_note\n"
 
 // csvTime has no T and no zone, since either makes spreadsheets treat a time as text.
 const csvTime = "2006-01-02 15:04:05.000"
@@ -41,15 +41,19 @@ func (c CSV) Write(r *api.TailRecord) error {
 			client = h.Value
 		}
 	}
-	_, err := fmt.Fprintf(c.w, "%s,%s,%s,%s,%d,%d,%s,%s\n",
-		r.Time.UTC().Format(csvTime), cell(r.Topic), cell(value), cell(r.Stream), r.Partition, r.Offset, cell(r.Key), cell(client))
+	timeNote := ""
+	if r.TimeUncertain {
+		timeNote = "uncertain"
+	}
+	_, err := fmt.Fprintf(c.w, "%s,%s,%s,%s,%d,%d,%s,%s,%s\n",
+		r.Time.UTC().Format(csvTime), cell(r.Topic), cell(value), cell(r.Stream), r.Partition, r.Offset, cell(r.Key), cell(client), timeNote)
 	return err
 }
 
 // WriteIncomplete writes a last row that says why records may be missing, because a file outlives the error message.
 // The web UI recognizes this row.
 func (c CSV) WriteIncomplete(cause error) error {
-	_, err := fmt.Fprintf(c.w, "INCOMPLETE,%s,,,,,,\n", cell(human.Printable(human.OneLine(cause.Error()))))
+	_, err := fmt.Fprintf(c.w, "INCOMPLETE,%s,,,,,,,\n", cell(human.Printable(human.OneLine(cause.Error()))))
 	return err
 }
 

@@ -30,7 +30,7 @@ func TestCSV(t *testing.T) {
 		var out strings.Builder
 		rows, err := NewCSV(&out)
 		await.NoError(t, err)
-		r := &api.TailRecord{Time: at, Stream: "mqtt", Partition: 2, Offset: 1 << 40, Topic: text, Key: text,
+		r := &api.TailRecord{Time: at, Stream: "mqtt", Partition: 2, Offset: 1 << 40, Topic: text, Key: text, TimeUncertain: true,
 			Headers: []api.TailHeader{{Key: record.HeaderClient, Value: text}}}
 		r.SetValue([]byte(text))
 		await.NoError(t, rows.Write(r))
@@ -39,9 +39,9 @@ func TestCSV(t *testing.T) {
 		got, err := csv.NewReader(strings.NewReader(out.String())).ReadAll()
 		await.NoError(t, err)
 		if diff := cmp.Diff([][]string{
-			{"\uFEFFtime_utc", "topic", "value", "stream", "partition", "offset", "key", "client"},
-			{"2026-03-01 14:00:07.250", want, want, "mqtt", "2", "1099511627776", want, want},
-			{"INCOMPLETE", "one; and, two", "", "", "", "", "", ""},
+			{"\uFEFFtime_utc", "topic", "value", "stream", "partition", "offset", "key", "client", "time_note"},
+			{"2026-03-01 14:00:07.250", want, want, "mqtt", "2", "1099511627776", want, want, "uncertain"},
+			{"INCOMPLETE", "one; and, two", "", "", "", "", "", "", ""},
 		}, got); diff != "" {
 			t.Errorf("%q (-want +got):\n%s", text, diff)
 		}

@@ -21,7 +21,7 @@ const disorder = time.Minute
 func (r *Range) SkipBefore(t time.Time) {
 	offset := int64(0)
 	isIndexed := false
-	switch log := r.Log.(type) {
+	switch log := r.stored().(type) {
 	case *segstore.Log:
 		offset = log.OffsetForTime(r.Next, t.UnixMilli())
 		isIndexed = true
@@ -50,14 +50,14 @@ type moment struct {
 
 // firstAfter returns the offset of the first record that was stored after m, for a log whose end was not known
 // then. A newer log or leader epoch proves that a record is later. Only without such proof do timestamps decide,
-// because a gateway that has just returned often has a wrong clock.
-func (r *Range) firstAfter(m moment) int64 {
+// because a gateway that has just returned often has a wrong clock. now is [Source.Now].
+func (r *Range) firstAfter(m moment, now time.Time) int64 {
 	state := m.image.Partition(r.Partition)
 	hasJoined := m.image.Index == 0 && r.isSiteLog() // the site's logs may be old
 	if state == nil && !hasJoined {
 		return r.Next
 	}
-	then := time.Now().Add(-time.Since(m.time)).UnixMilli() // the clock may have been set since
+	then := now.Add(-time.Since(m.time)).UnixMilli() // the clock may have been set since
 	offset, _ := r.search(func(b *logreader.Batch) bool {
 		isLaterEpoch := state != nil && b.LeaderEpoch > state.LeaderEpoch
 		return isLaterEpoch || b.MaxTimestamp >= then
@@ -68,5 +68,5 @@ func (r *Range) firstAfter(m moment) int64 {
 // search returns the offset of the first batch in the range for which isLate is true, or End, by binary
 // search. After an error, the offset is too low.
 func (r *Range) search(isLate func(*logreader.Batch) bool) (int64, error) {
-	return logreader.Search{Log: r.paced(), IsLate: isLate}.First(context.Background(), r.Next, r.End)
+	return logreader.Search{Log: paced(r.Log), IsLate: isLate}.First(context.Background(), r.Next, r.End)
 }

@@ -40,6 +40,7 @@ type Source struct {
 	Log      func(metadata.PartitionID) (fanout.Log, error)
 	DLQ      func(context.Context, api.TailQuery, Emit) error // the tail of metadata.DLQStream
 	KeptFrom func(metadata.PartitionID) int64                 // the offset of the first message that still waits, in a log of rejected ones
+	Clock    Clock                                            // nil to leave the timestamps as they are stored
 	Interest *interest.Registry                               // may be nil
 	Throttle *Throttle                                        // for queries with a Viewer
 }
@@ -48,9 +49,8 @@ type Source struct {
 type tail struct {
 	filter  string
 	viewer  api.Viewer // nil if all topics may be read
-	since   time.Time  // see api.TailQuery.Since
-	until   time.Time  // see api.TailQuery.Until
-	meter   *Meter     // nil to read at full speed
+	period  period
+	meter   *Meter // nil to read at full speed
 	emit    Emit
 	logs    []*Range
 	changed chan struct{} // signaled when a followed log has new records
@@ -72,20 +72,6 @@ type Range struct {
 	large     bool   // the next batch is too large to buffer; only its time is kept
 }
 
-// paced returns the log such that its reads give commits priority on the disk. A site's logs do so themselves.
-func (r *Range) paced() logreader.Log {
-	if own, ok := r.Log.(*segstore.Log); ok {
-		return pacedLog{own}
-	}
-	return r.Log
-}
-
-type pacedLog struct{ *segstore.Log }
-
-func (l pacedLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, error) {
-	return l.ReadPaced(offset, buf, maxBytes)
-}
-
 // Emit emits the records of the range that match an MQTT topic filter.
 func (r *Range) Emit(ctx context.Context, filter string, emit Emit) error {
 	t := &tail{filter: filter, emit: emit, logs: []*Range{r}}
@@ -95,7 +81,7 @@ func (r *Range) Emit(ctx context.Context, filter string, emit Emit) error {
 // isSiteLog reports whether the records may come from other gateways, in which case most read errors are
 // temporary.
 func (r *Range) isSiteLog() bool {
-	_, isOwn := r.Log.(*segstore.Log)
+	_, isOwn := r.stored().(*segstore.Log)
 	return !isOwn
 }
 
@@ -133,15 +119,16 @@ func (s *Source) Tail(ctx context.Context, q api.TailQuery, emit Emit) error {
 // all of them first.
 func (s *Source) tailDLQ(ctx context.Context, q api.TailQuery, emit Emit) error {
 	q.Beginning = q.Beginning || q.Last > 0 || !q.Since.IsZero()
+	period := s.periodOf(&q)
 	skip := -q.Last
 	if q.Last > 0 {
 		stored := q
 		stored.Follow = false
-		if err := s.DLQ(ctx, stored, omitOutside(q.Since, q.Until, func(*api.TailRecord) error { skip++; return nil })); err != nil {
+		if err := s.DLQ(ctx, stored, period.filter(func(*api.TailRecord) error { skip++; return nil })); err != nil {
 			return err
 		}
 	}
-	return s.DLQ(ctx, q, omitOutside(q.Since, q.Until, func(r *api.TailRecord) error {
+	return s.DLQ(ctx, q, period.filter(func(r *api.TailRecord) error {
 		if skip > 0 {
 			skip--
 			return nil
@@ -149,18 +136,6 @@ func (s *Source) tailDLQ(ctx context.Context, q api.TailQuery, emit Emit) error 
 		return emit(r)
 	}))
 }
-
-func omitOutside(since, until time.Time, emit Emit) Emit {
-	return func(r *api.TailRecord) error {
-		if r.Time.Before(since) || isAfter(r.Time, until) {
-			return nil
-		}
-		return emit(r)
-	}
-}
-
-// isAfter reports whether t is after until, which is zero for no limit.
-func isAfter(t, until time.Time) bool { return !until.IsZero() && t.After(until) }
 
 // Limits of RecentTopics.
 const (
@@ -178,14 +153,16 @@ func (s *Source) RecentTopics(ctx context.Context) map[string]string {
 	defer cancel()
 	logs, _ := s.tailedLogs("")
 	topics := map[string]string{}
+	now := s.Now()
 	for id, log := range logs {
 		if metadata.IsReserved(id.Stream) || metadata.IsDownlink(id.Stream) {
 			continue
 		}
 		end := log.HighWatermark()
-		last := &Range{Log: log, Partition: id, Next: max(log.StartOffset(), end-recentRecords), End: end}
+		last := &Range{Log: s.corrected(log), Partition: id, Next: max(log.StartOffset(), end-recentRecords), End: end}
 		_ = last.Emit(ctx, "#", func(r *api.TailRecord) error {
-			if time.Since(r.Time) < recentAge && len(topics) < recentTopics && len(r.Topic) <= recentTopicBytes {
+			isRecent := now.Sub(r.Time) < recentAge
+			if isRecent && len(topics) < recentTopics && len(r.Topic) <= recentTopicBytes {
 				topics[r.Topic] = id.Stream
 			}
 			return nil
@@ -199,7 +176,7 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 	if !metadata.IsReserved(q.Stream) { // a tail of the devices' records is a subscriber too
 		defer s.Interest.Await(ctx, []string{q.Filter})()
 	}
-	t := &tail{filter: q.Filter, viewer: q.Viewer, since: q.Since, until: q.Until, emit: emit}
+	t := &tail{filter: q.Filter, viewer: q.Viewer, period: s.periodOf(&q), emit: emit}
 	if q.Viewer != nil {
 		t.meter = s.Throttle.NewMeter()
 	}
@@ -255,7 +232,7 @@ type notifier interface {
 // follow removes the end of a range, and has its log signal t.changed until ctx is canceled.
 func (t *tail) follow(ctx context.Context, l *Range) {
 	l.End = -1
-	context.AfterFunc(ctx, l.Log.(notifier).Notify(t.changed))
+	context.AfterFunc(ctx, l.stored().(notifier).Notify(t.changed))
 }
 
 // addLogs makes t follow the logs that have been created, or have become reachable, since it began.
@@ -263,28 +240,28 @@ func (s *Source) addLogs(ctx context.Context, t *tail, q *api.TailQuery, began m
 	logs, _ := s.tailedLogs(q.Stream) // the next call tries the others again
 	next := map[metadata.PartitionID]int64{}
 	t.logs = slices.DeleteFunc(t.logs, func(l *Range) bool {
-		if logs[l.Partition] == l.Log {
+		if logs[l.Partition] == l.stored() {
 			delete(logs, l.Partition)
 		}
-		if own, ok := l.Log.(*segstore.Log); ok {
+		if own, ok := l.stored().(*segstore.Log); ok {
 			l.Partition = own.Partition() // if it was orphaned, a new log has its name
 		}
 		next[l.Partition] = l.Next
 		log, ok := logs[l.Partition]
-		return ok && log != l.Log // when this gateway joins a site, the site's log replaces the store's
+		return ok && log != l.stored() // when this gateway joins a site, the site's log replaces the store's
 	})
 	for id, log := range logs {
 		if metadata.IsOrphan(id.Stream) {
 			continue // it gets no new records, and t may have emitted the others under its previous name
 		}
-		l := &Range{Log: log, Partition: id, End: log.HighWatermark(), Next: log.StartOffset()}
+		l := s.rangeOf(id, log)
 		switch {
 		case !q.Since.IsZero():
-			l.storedEnd = l.firstAfter(began)
+			l.storedEnd = l.firstAfter(began, s.Now())
 			l.SkipBefore(q.Since)
 			l.Next = min(l.Next, l.storedEnd)
 		case !q.Beginning:
-			l.Next = l.firstAfter(began)
+			l.Next = l.firstAfter(began, s.Now())
 		}
 		l.Next = max(l.Next, next[id])
 		t.follow(ctx, l)
@@ -306,7 +283,8 @@ func (t *tail) seek(ctx context.Context, q *api.TailQuery) error {
 	if q.Last == 0 {
 		return nil
 	}
-	newest := NewBackward(t.logs, Selection{Meter: t.meter, Match: func(r *batch.Record) bool { return t.matches(r) && !t.isTooOld(r) }})
+	newest := NewBackward(t.logs, Selection{Meter: t.meter})
+	newest.selects = t.selects
 	first := map[metadata.PartitionID]int64{}
 	for found := int64(0); found < q.Last; {
 		m, more, err := newest.Next(ctx)
@@ -352,7 +330,7 @@ func (s *Source) Stored(ctx context.Context, stream string) (all []*Range, err e
 		}
 	}
 	for id, log := range logs {
-		l := &Range{Log: log, Partition: id, End: log.HighWatermark(), Next: log.StartOffset()}
+		l := s.rangeOf(id, log)
 		err = errors.Join(err, s.checkEnd(l))
 		c, _ := s.Store.Stream(id.Stream)
 		drainedOrphan := metadata.IsOrphan(id.Stream) && c.Drains()
@@ -368,10 +346,15 @@ func (s *Source) Stored(ctx context.Context, stream string) (all []*Range, err e
 	return all, err
 }
 
+// rangeOf returns the range of all committed records of a log.
+func (s *Source) rangeOf(id metadata.PartitionID, log fanout.Log) *Range {
+	return &Range{Log: s.corrected(log), Partition: id, End: log.HighWatermark(), Next: log.StartOffset()}
+}
+
 // checkEnd returns an error if acknowledged records may lie beyond the end of a range that was just refreshed. A
 // site's log falls back to a stale high watermark, which suits subscribers, and only a leader advances it.
 func (s *Source) checkEnd(r *Range) error {
-	log, ok := r.Log.(interface{ AckedBelow() (int64, bool) })
+	log, ok := r.stored().(interface{ AckedBelow() (int64, bool) })
 	if !ok {
 		return nil
 	}
@@ -506,7 +489,7 @@ func (t *tail) readBytes() int {
 // deleted by retention or lost on disk, and notes them in t.missing.
 func (t *tail) read(l *Range) error {
 	for len(l.batches) == 0 && !l.large && l.Next < l.passEnd {
-		batches, gap, err := logreader.Read(l.paced(), l.Next, nil, t.readBytes())
+		batches, gap, err := logreader.Read(paced(l.Log), l.Next, nil, t.readBytes())
 		willRetry := l.End < 0 && l.isSiteLog() // in the next pass
 		switch {
 		case gap != nil:
@@ -554,11 +537,10 @@ func (t *tail) emitBatch(l *Range, h *batch.Header, b []byte) error {
 			t.noteMissing(l, err)
 			break // the rest of the batch is a gap, as it is for every other reader
 		}
-		isOmitted := r.Offset < l.storedEnd && t.isTooOld(&r)
-		if r.Offset < l.Next || isOmitted || !t.matches(&r) {
+		if r.Offset < l.Next || !t.selects(l, &r, h.ClockUnset()) {
 			continue
 		}
-		rec := Record(l.Partition, &r)
+		rec := Record(l.Partition, &r, h.ClockUnset())
 		if rec.Stream = metadata.Origin(rec.Stream); holdsRejected(rec.Stream) {
 			rec.Stream = metadata.RejectedStream
 		}
@@ -570,11 +552,13 @@ func (t *tail) emitBatch(l *Range, h *batch.Header, b []byte) error {
 	return nil
 }
 
-// matches reports whether a record is not too new, its topic matches the filter, and the viewer may read it.
+// selects reports whether the tail emits a record of l. isUndated is as for [Record].
+func (t *tail) selects(l *Range, r *batch.Record, isUndated bool) bool {
+	return t.matches(r) && t.period.includes(l, r, isUndated)
+}
+
+// matches reports whether a record's topic matches the filter, and the viewer may read it.
 func (t *tail) matches(r *batch.Record) bool {
-	if isAfter(time.UnixMilli(r.Timestamp), t.until) {
-		return false // the search goes on, since a wrong clock can put older records behind this one
-	}
 	if t.filter == "#" && t.viewer == nil {
 		return true // also for rejected messages with an invalid topic, and Kafka records with none
 	}
@@ -583,32 +567,4 @@ func (t *tail) matches(r *batch.Record) bool {
 		return false
 	}
 	return t.viewer == nil || t.viewer.MayReceive(topic)
-}
-
-func (t *tail) isTooOld(r *batch.Record) bool { return time.UnixMilli(r.Timestamp).Before(t.since) }
-
-// Record converts a stored record for output. It copies the record's bytes.
-func Record(p metadata.PartitionID, r *batch.Record) *api.TailRecord {
-	out := &api.TailRecord{
-		Stream: p.Stream, Partition: p.Partition, Offset: r.Offset,
-		Time: time.UnixMilli(r.Timestamp).UTC(), Topic: record.TopicOf(r), Key: string(r.Key),
-	}
-	out.SetValue(r.Value)
-	for _, h := range r.Headers {
-		out.Headers = append(out.Headers, api.TailHeader{Key: h.Key, Value: string(h.Value)})
-	}
-	return out
-}
-
-// RejectedReason returns the client and the reason if the record is a rejected message, and "" otherwise.
-func RejectedReason(r *api.TailRecord) string {
-	value := map[string]string{}
-	for _, h := range r.Headers {
-		value[h.Key] = h.Value
-	}
-	reason := value[record.HeaderRejected]
-	if client := value[record.HeaderClient]; reason != "" && client != "" {
-		return client + ": " + reason
-	}
-	return reason
 }

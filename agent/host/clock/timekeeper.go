@@ -7,6 +7,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/bridge/downlink"
+	"cistern/bridge/drain/rebatch"
 	"cistern/segstore"
 )
 
@@ -14,6 +15,7 @@ import (
 type Timekeeper struct {
 	*BootTimes
 
+	shaper   *rebatch.Shaper
 	upstream Upstream // see Follow
 	reports  Reports
 }
@@ -34,11 +36,31 @@ type Reports interface {
 func NewTimekeeper(c *Clock, state State, site Site, log *slog.Logger) *Timekeeper {
 	t := new(Timekeeper)
 	t.BootTimes = newBootTimes(c, t.askUpstreamTime, state, site, log)
+	t.shaper = rebatch.New(rebatch.Config{BootAt: t.BootAt})
 	return t
 }
 
+// Shaper returns the drain's Shaper. Correct uses it too, so that both agree to the millisecond.
+func (t *Timekeeper) Shaper() *rebatch.Shaper { return t.shaper }
+
+// Correct is [rebatch.Shaper.Correct].
+func (t *Timekeeper) Correct(batches []byte) { t.shaper.Correct(batches) }
+
+// Now returns the corrected timestamp of a record that arrives now, from which the ages of others count. If the time
+// is not known, such a record keeps that of the wall clock.
+func (t *Timekeeper) Now() (now time.Time, isKnown bool) {
+	if t.clock.IsTrusted() {
+		return time.Now(), true
+	}
+	boot, uptime := t.clock.Boot()
+	if at, ok := t.BootAt(boot); ok {
+		return time.UnixMilli(at).Add(uptime), true
+	}
+	return time.Now(), false
+}
+
 // Follow adds the upstream as a source. It comes later because its drain needs the times of boots. Until then, only
-// BootAt may be called.
+// BootAt, Shaper, Correct and Now may be called.
 func (t *Timekeeper) Follow(upstream Upstream, reports Reports) {
 	t.upstream = upstream
 	t.reports = reports
@@ -115,5 +137,6 @@ func (t *Timekeeper) ReliableTime() (now time.Time, known bool) {
 // Read handles api.GetClock.
 func (t *Timekeeper) Read(context.Context) (api.ClockReading, error) {
 	boot, uptime := t.clock.Boot()
-	return api.ClockReading{Boot: boot, Uptime: uptime.Milliseconds(), BootAt: t.Measure()}, nil
+	now, _ := t.Now()
+	return api.ClockReading{Boot: boot, Uptime: uptime.Milliseconds(), BootAt: t.Measure(), Now: now.UTC()}, nil
 }

@@ -36,6 +36,9 @@ func (l *Log) Append(records ...batch.Record) {
 			panic(err)
 		}
 	}
+	if records[0].ClockMark() != nil {
+		b.MarkClockUnset()
+	}
 	encoded, err := b.AppendTo(nil, batch.Producer{})
 	if err != nil {
 		panic(err)
