@@ -359,6 +359,7 @@ func (a *Agent) handleRequests() {
 		Stored:   records.Stored,
 		Waiting:  a.upstream.Waiting,
 		Retained: a.retained.Index,
+		Clock:    records,
 		Throttle: records.Throttle,
 		MaxBytes: min(process.DeviceMemory(), topics.DefaultMaxBytes),
 	})

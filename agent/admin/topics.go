@@ -28,7 +28,7 @@ func (s *Server) topicTree(ctx context.Context, v url.Values, viewer api.Viewer)
 }
 
 func (s *Server) topicHistory(ctx context.Context, v url.Values, viewer api.Viewer) (any, error) {
-	q, err := parseHistoryQuery(v, time.Now())
+	q, err := parseHistoryQuery(v, s.Topics.Now())
 	if err != nil {
 		return nil, err
 	}

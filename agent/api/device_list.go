@@ -48,8 +48,10 @@ type Device struct {
 // TopicValue is a stored message.
 type TopicValue struct {
 	Topic string    `json:"topic"`
-	Time  time.Time `json:"time"` // by the clock of the gateway that received it
+	Time  time.Time `json:"time"` // when a gateway received it
 	Payload
+
+	TimeUncertain bool `json:"time_uncertain,omitempty"` // Time is from a clock that was not set, and can't be corrected
 }
 
 // Payload is the beginning of a message's payload. It is in Text if it is valid UTF-8, and in Binary

@@ -143,7 +143,7 @@ func (d *Document) Drains(p *Partition) bool {
 type Backlog struct {
 	Records       int64   `json:"records"`
 	Bytes         int64   `json:"bytes"`               // estimated from the partition's mean record size
-	OldestSeconds float64 `json:"oldest_seconds"`      // age of the first batch according to its timestamp; -1 if there is none
+	OldestSeconds float64 `json:"oldest_seconds"`      // age of the first batch, or a lower bound if its time is unknown; -1 if there is none
 	AtMost        bool    `json:"at_most,omitempty"`   // upper bounds: after a crash or failover, some of the records may be upstream already, or unacknowledged
 	Lingering     int64   `json:"lingering,omitempty"` // how many of the records are on their way, and merely wait for uplink.linger
 }

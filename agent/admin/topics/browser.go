@@ -20,6 +20,13 @@ type Retained interface {
 	Peek(topic string) *record.Message
 }
 
+// Clock dates messages. It is implemented by tail.Source, where the methods are documented.
+type Clock interface {
+	Now() time.Time
+	KnowsTime() bool
+	RetainedTime(*record.Message) (t time.Time, isUncertain bool)
+}
+
 // Config configures a Browser.
 type Config struct {
 	// Stored returns the ranges of all stored records, like tail.Source.Stored.
@@ -27,6 +34,7 @@ type Config struct {
 	// Waiting returns the parts of those ranges that are waiting for the upstream. It may be nil.
 	Waiting  func(stored []*tail.Range) []Waiting
 	Retained Retained
+	Clock    Clock          // nil for the wall clock
 	Throttle *tail.Throttle // nil for none
 	MaxBytes int            // memory for the index; 0 for DefaultMaxBytes
 }
@@ -55,8 +63,14 @@ func New(c Config) *Browser {
 	if c.MaxBytes == 0 {
 		c.MaxBytes = DefaultMaxBytes
 	}
+	if c.Clock == nil {
+		c.Clock = &tail.Source{}
+	}
 	return &Browser{c: c, turn: make(chan struct{}, 1)}
 }
+
+// Now returns the time from which the ages of messages count.
+func (b *Browser) Now() time.Time { return b.c.Clock.Now() }
 
 // stored returns the ranges that hold MQTT messages, and an error for the partitions that are unavailable.
 func (b *Browser) stored(ctx context.Context) (ranges []*tail.Range, err error) {

@@ -36,7 +36,7 @@ type HistoryQuery struct {
 // History is one page of a topic's messages. A page ends when it is full or its search time is up, so it may
 // be empty although there is a next one.
 type History struct {
-	Time     time.Time `json:"time"`              // by this gateway's clock
+	Time     time.Time `json:"time"`              // now, corrected like the times of the messages
 	Messages []Message `json:"messages"`          // newest first
 	Next     string    `json:"next,omitempty"`    // the cursor for the next page; "" on the last one
 	Reached  time.Time `json:"reached,omitzero"`  // how far back the search has come, if there is a next page
@@ -63,6 +63,8 @@ type Message struct {
 	Log       string `json:"log"` // differs between a partition and its orphaned logs
 	Offset    int64  `json:"offset"`
 	Retain    bool   `json:"retain,omitempty"` // it was published with the retain flag
+
+	TimeUncertain bool `json:"time_uncertain,omitempty"` // Time is from a clock that was not set, and can't be corrected
 }
 
 // History returns a page of a topic's messages. It searches all partitions, since routes can change. It
@@ -72,7 +74,7 @@ func (b *Browser) History(ctx context.Context, q HistoryQuery) (*History, error)
 		return nil, ErrForbidden
 	}
 	ranges, unavailable := b.stored(ctx)
-	h := &History{Time: time.Now().UTC(), Messages: []Message{}}
+	h := &History{Time: b.Now().UTC(), Messages: []Message{}}
 	if q.Before == "" {
 		h.End = encodeEnds(ranges)
 	}
@@ -107,7 +109,8 @@ func (h *History) fill(ctx context.Context, reader *tail.Backward) error {
 		if m != nil {
 			bytes += len(m.Value)
 			h.Messages = append(h.Messages, Message{Payload: newPayload(string(m.Value), m.Size), Time: m.Time,
-				Stream: metadata.Origin(m.Partition.Stream), Partition: m.Partition.Partition, Log: m.Partition.String(), Offset: m.Offset, Retain: m.Retain})
+				Stream: metadata.Origin(m.Partition.Stream), Partition: m.Partition.Partition, Log: m.Partition.String(), Offset: m.Offset, Retain: m.Retain,
+				TimeUncertain: m.TimeUncertain})
 			continue
 		}
 		// The next page reads unreturned matches again, so stopping before any progress could repeat forever.

@@ -31,12 +31,13 @@ const (
 
 // entry is what the index knows about one topic.
 type entry struct {
-	topic   string
-	preview string                // the first bytes of the last payload
-	size    int32                 // of that payload
-	log     *metadata.PartitionID // where that message is; shared between entries
-	offset  int64
-	time    int64 // of that message, in Unix milliseconds
+	topic       string
+	preview     string                // the first bytes of the last payload
+	size        int32                 // of that payload
+	isUncertain bool                  // see tail.Message.TimeUncertain
+	log         *metadata.PartitionID // where that message is; shared between entries
+	offset      int64
+	time        int64 // of that message, in Unix milliseconds
 	arrivals
 }
 
@@ -54,12 +55,13 @@ func isLater(m *tail.Message, log metadata.PartitionID, offset, unixMilli int64)
 // index holds the topics of the records that have been read so far. Those form one contiguous range in each
 // partition.
 type index struct {
-	c       *Config
-	meter   *tail.Meter
-	entries *btree.BTreeG[*entry] // sorted by compareTopics
-	bytes   int
-	omitted bool  // a topic was evicted, or is too long
-	key     entry // for lookups
+	c        *Config
+	meter    *tail.Meter
+	entries  *btree.BTreeG[*entry] // sorted by compareTopics
+	bytes    int
+	omitted  bool  // a topic was evicted, or is too long
+	key      entry // for lookups
+	knewTime bool  // see Clock.KnowsTime
 
 	partitions map[metadata.PartitionID]*metadata.PartitionID // for entry.log
 	ends       map[metadata.PartitionID]int64                 // where the new records begin
@@ -70,7 +72,7 @@ type index struct {
 
 // newIndex returns an empty index of the given ranges.
 func newIndex(c *Config, ranges []*tail.Range) *index {
-	x := &index{c: c, meter: c.Throttle.NewMeter(), searching: true,
+	x := &index{c: c, meter: c.Throttle.NewMeter(), searching: true, knewTime: c.Clock.KnowsTime(),
 		entries:    btree.NewG(32, func(a, b *entry) bool { return compareTopics(a.topic, b.topic) < 0 }),
 		partitions: map[metadata.PartitionID]*metadata.PartitionID{}, ends: map[metadata.PartitionID]int64{}}
 	x.older = x.newReader(ranges)
@@ -98,6 +100,9 @@ var errGap = errors.New("the index has a gap")
 // catchUp adds the records that have been committed since the previous call. It returns errGap, or an error
 // of ctx. After either, the index must be discarded.
 func (idx *index) catchUp(ctx context.Context, ranges []*tail.Range) error {
+	if idx.knewTime != idx.c.Clock.KnowsTime() { // the times of the entries can now be corrected
+		return errGap
+	}
 	var added []*tail.Range
 	for _, r := range ranges {
 		end, isKnown := idx.ends[r.Partition]
@@ -174,13 +179,14 @@ func (idx *index) seed() {
 		idx.unseeded = nil // frees the array
 	}
 	if m := idx.c.Retained.Peek(topic); m != nil && len(topic) <= maxTopicBytes {
-		idx.put(retainedMessage(m, previewBytes))
+		idx.put(retainedMessage(idx.c.Clock, m, previewBytes))
 	}
 }
 
 // retainedMessage converts a retained message, and keeps the first valueBytes of its payload.
-func retainedMessage(m *record.Message, valueBytes int) *tail.Message {
-	return &tail.Message{Partition: m.Partition, Offset: m.Offset, Time: m.Time.UnixMilli(), Topic: m.Topic,
+func retainedMessage(clock Clock, m *record.Message, valueBytes int) *tail.Message {
+	t, isUncertain := clock.RetainedTime(m)
+	return &tail.Message{Partition: m.Partition, Offset: m.Offset, Time: t.UnixMilli(), TimeUncertain: isUncertain, Topic: m.Topic,
 		Value: m.Payload[:min(len(m.Payload), valueBytes)], Size: len(m.Payload)}
 }
 
@@ -205,6 +211,7 @@ func (idx *index) put(m *tail.Message) *entry {
 	e.preview = string(m.Value)
 	e.size = int32(m.Size)
 	e.time = m.Time
+	e.isUncertain = m.TimeUncertain
 	e.log = idx.partitions[m.Partition]
 	e.offset = m.Offset
 	return e

@@ -39,7 +39,8 @@ func (b *Browser) Latest(ctx context.Context, names []string, published time.Tim
 	}
 	for _, topic := range names {
 		if m := b.newerRetained(topic, s.found[topic]); m != nil {
-			values = append(values, api.TopicValue{Topic: topic, Time: time.UnixMilli(m.Time).UTC(), Payload: newPayload(string(m.Value), m.Size)})
+			values = append(values, api.TopicValue{Topic: topic, Time: time.UnixMilli(m.Time).UTC(), TimeUncertain: m.TimeUncertain,
+				Payload: newPayload(string(m.Value), m.Size)})
 		}
 	}
 	return values, problemText(errors.Join(unavailable, err))
@@ -52,7 +53,7 @@ func (b *Browser) newerRetained(topic string, found *tail.Message) *tail.Message
 	if m == nil {
 		return found
 	}
-	retained := retainedMessage(m, latestBytes)
+	retained := retainedMessage(b.c.Clock, m, latestBytes)
 	if found != nil && !isLater(retained, found.Partition, found.Offset, found.Time) {
 		return found
 	}

@@ -47,7 +47,7 @@ type Node struct {
 	// These include the node and all topics below it.
 	Topics     int     `json:"topics"`
 	Rate       float64 `json:"rate"`        // messages per second
-	AgeSeconds float64 `json:"age_seconds"` // of the newest message, by this gateway's clock
+	AgeSeconds float64 `json:"age_seconds"` // of the newest message
 
 	Last     *Last   `json:"last,omitempty"`
 	Expanded bool    `json:"expanded,omitempty"`
@@ -61,6 +61,8 @@ type Last struct {
 	AgeSeconds float64 `json:"age_seconds"`
 	Rate       float64 `json:"rate"`               // of this topic alone
 	Retained   bool    `json:"retained,omitempty"` // the topic has a retained message, which may be an earlier one
+
+	TimeUncertain bool `json:"time_uncertain,omitempty"` // AgeSeconds rests on a clock that was not set
 }
 
 // Tree returns the topic tree, after reading the logs for a short time. The only errors are those of ctx.
@@ -87,7 +89,7 @@ func (b *Browser) Tree(ctx context.Context, q TreeQuery) (*Tree, error) {
 	if err := x.search(ctx, time.Now().Add(searchTime)); err != nil {
 		return nil, err
 	}
-	t, err := x.tree(ctx, &q, time.Now())
+	t, err := x.tree(ctx, &q, b.Now())
 	t.Problem = problemText(errors.Join(unavailable, x.older.Skipped()))
 	if x.older.Skipped() != nil && !x.searching {
 		b.index = nil // the next request tries those partitions again
@@ -169,7 +171,8 @@ func (b *treeBuilder) add(root *Node, e *entry) {
 		node.Topics++
 		node.Rate += rate
 		if !hasMoreLevels {
-			node.Last = &Last{Payload: newPayload(e.preview, int(e.size)), AgeSeconds: age, Rate: rate, Retained: b.retained.Has(e.topic)}
+			node.Last = &Last{Payload: newPayload(e.preview, int(e.size)), AgeSeconds: age, Rate: rate, Retained: b.retained.Has(e.topic),
+				TimeUncertain: e.isUncertain}
 			return
 		}
 		if !node.Expanded {

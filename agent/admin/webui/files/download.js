@@ -4,7 +4,7 @@
 import {field, setText, showText} from './dom.js'
 import {address, headers, Rejected} from './server.js'
 
-const incompleteRow = /\nINCOMPLETE,"?(.*?)"?,{6}\n$/ // see tail.CSV
+const incompleteRow = /\nINCOMPLETE,"?(.*?)"?,{7}\n$/ // see tail.CSV
 const lastRowBytes = 64 * 1024
 const saveTime = 60_000 // milliseconds that the browser has to start saving
 
