@@ -213,17 +213,25 @@ func (s *Server) tail(w http.ResponseWriter, r *http.Request) {
 	}
 	control := http.NewResponseController(w)
 	_ = control.Flush() // so that the client gets the header before the first record
+	send := func(write func() error) error {
+		if err := extendWriteDeadline(ctx, w, timeout); err != nil {
+			return err
+		}
+		if err := write(); err != nil {
+			return err
+		}
+		return control.Flush()
+	}
+	if r.Header.Get(api.GapsHeader) != "" && !wantsCSV(r) {
+		q.OnGap = func(gap api.TailGap) error {
+			return send(func() error { return json.NewEncoder(w).Encode(api.GapLine{Gap: &gap}) })
+		}
+	}
 	err = s.Gatherer.Tail(ctx, q, func(rec *api.TailRecord) error {
 		if hidesDevices(r) {
 			rec.Headers = slices.DeleteFunc(rec.Headers, func(h api.TailHeader) bool { return record.NamesDevice(h.Key) })
 		}
-		if err := extendWriteDeadline(ctx, w, timeout); err != nil {
-			return err
-		}
-		if err := writeRecord(rec); err != nil {
-			return err
-		}
-		return control.Flush()
+		return send(func() error { return writeRecord(rec) })
 	})
 	_ = extendWriteDeadline(ctx, w, timeout) // the last record may have been written long ago
 	switch err := orEvicted(ctx, err); {
@@ -235,10 +243,12 @@ func (s *Server) tail(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+func wantsCSV(r *http.Request) bool { return r.URL.Query().Get("format") == "csv" }
+
 // startTail starts the response to a tail in the requested format. writeError writes the last line of one that has failed.
 func startTail(w http.ResponseWriter, r *http.Request) (writeRecord tail.Emit, writeError func(error) error) {
 	w.Header().Set("Cache-Control", "no-store")
-	if r.URL.Query().Get("format") == "csv" {
+	if wantsCSV(r) {
 		w.Header().Set("Content-Type", "text/csv; charset=utf-8")
 		w.Header().Set("X-Content-Type-Options", "nosniff")
 		rows, _ := tail.NewCSV(w) // if the client has disconnected, the next write fails too

@@ -95,7 +95,8 @@ var handwritten = map[string]operation{
 	},
 	"GET /api/v1/tail": {
 		id: "Tail", text: "Streams committed records, in order per partition. It starts with the next new record, unless `from`, `since` or `last` " +
-			"selects an earlier one. Each line is a record. If the tail fails after it has started, the last line is an error.",
+			"selects an earlier one. Each line is a record. If the tail fails after it has started, the last line is an error. " +
+			"With the request header `Cistern-Gaps: true`, a tail that follows also sends a JSON line wherever it skips records that are gone.",
 		parameters: []parameter{
 			{"filter", object{"type": "string", "default": "#"}, "An MQTT topic filter."},
 			{"stream", stringType, "One stream instead of all. Internal streams are only included by name, and never on the TCP address."},
@@ -107,7 +108,7 @@ var handwritten = map[string]operation{
 			{"follow", object{"type": "boolean", "default": true}, "Whether to wait for new records at the end."},
 			{"format", object{"type": "string", "enum": []string{"json", "csv"}, "default": "json"}, "`csv` returns `text/csv`, like `cistern tail --csv`."},
 		},
-		response: body{"application/x-ndjson", []reflect.Type{reflect.TypeFor[api.TailRecord](), reflect.TypeFor[api.ErrorLine]()}},
+		response: body{"application/x-ndjson", []reflect.Type{reflect.TypeFor[api.TailRecord](), reflect.TypeFor[api.GapLine](), reflect.TypeFor[api.ErrorLine]()}},
 		errors:   []int{400, 503},
 	},
 	"GET /api/v1/bundle/{part}": {

@@ -11,6 +11,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -182,7 +183,7 @@ func TestTail(t *testing.T) {
 	if got[1].Value != nil || got[1].ValueBase64[0] != 0xff {
 		t.Fatalf("second record: got %+v, want only a base64 value that starts with 0xff", got[1])
 	}
-	if got := <-g.tails; got != q {
+	if got := <-g.tails; !reflect.DeepEqual(got, q) {
 		t.Errorf("query: got %+v, want %+v", got, q)
 	}
 	err = api.NewClient(s.Socket).Tail(t.Context(), api.TailQuery{Filter: "broken"}, func(*api.TailRecord) error { return nil })

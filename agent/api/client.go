@@ -169,10 +169,14 @@ const maxLineBytes = 7 * metadata.MaxLargeBatchBytes
 var ErrTailCutShort = fault.Unavailable.Errorf("the gateway stopped or the connection broke before the last record; try again")
 
 // Tail calls show for each record that matches q. It returns nil at the end of the records or at q.Limit, and if the
-// gateway stops a tail that follows. Otherwise it returns the first error from show, the error with which the gateway
+// gateway stops a tail that follows. Otherwise it returns the first error from show or q.OnGap, the error with which the gateway
 // ended the tail, ErrTailCutShort, or one of the errors listed at [Client].
 func (c *Client) Tail(ctx context.Context, q TailQuery, show func(*TailRecord) error) error {
-	body, err := c.Get(ctx, "/api/v1/tail?"+q.encode())
+	header := http.Header{}
+	if q.OnGap != nil {
+		header.Set(GapsHeader, "true")
+	}
+	body, err := c.request(ctx, http.MethodGet, "/api/v1/tail?"+q.encode(), header, nil)
 	if err != nil {
 		return err
 	}
@@ -182,6 +186,7 @@ func (c *Client) Tail(ctx context.Context, q TailQuery, show func(*TailRecord) e
 	for lines.Scan() {
 		var line struct {
 			TailRecord
+			GapLine
 			ErrorLine
 		}
 		if err := json.Unmarshal(lines.Bytes(), &line); err != nil {
@@ -194,7 +199,13 @@ func (c *Client) Tail(ctx context.Context, q TailQuery, show func(*TailRecord) e
 			_ = json.Unmarshal(escapeControls(lines.Bytes()), &line)
 			return line.Error
 		}
-		if err := show(&line.TailRecord); err != nil {
+		if line.Gap != nil && q.OnGap != nil {
+			_ = json.Unmarshal(escapeControls(lines.Bytes()), &line)
+			err = q.OnGap(*line.Gap)
+		} else {
+			err = show(&line.TailRecord)
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -216,12 +227,17 @@ func (c *Client) Get(ctx context.Context, path string) (io.ReadCloser, error) {
 // include a query, and body is JSON or nil. There is no timeout other than ctx. Any status but 200 is an
 // error: see [Client].
 func (c *Client) Request(ctx context.Context, method, path string, body []byte) (io.ReadCloser, error) {
+	return c.request(ctx, method, path, http.Header{}, body)
+}
+
+func (c *Client) request(ctx context.Context, method, path string, header http.Header, body []byte) (io.ReadCloser, error) {
 	connected := false // until then, the gateway can't have received anything
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected = true }})
 	r, err := http.NewRequestWithContext(ctx, method, "http://cistern"+path, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
+	r.Header = header
 	if body != nil {
 		r.Header.Set("Content-Type", "application/json")
 	}

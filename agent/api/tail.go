@@ -22,6 +22,26 @@ type TailQuery struct {
 	// Viewer is set by the server for a user of the web UI, and nil for an administrator. A viewer receives
 	// only the topics that it may read, at a limited speed.
 	Viewer Viewer
+	// OnGap, if set, is called when a tail that follows skips records. Returning an error ends the tail.
+	OnGap func(TailGap) error
+}
+
+// GapsHeader, with any value, makes a tail that follows send a GapLine wherever it skips records. It is optional because
+// other clients take every line for a record, and a header because 0.10.0 rejects unknown parameters.
+const GapsHeader = "Cistern-Gaps"
+
+// GapLine is a line of a tail that stands for records that can't be read.
+type GapLine struct {
+	Gap *TailGap `json:"gap"`
+}
+
+// TailGap is a range of records that were lost, or deleted before the tail got to them. They may have had any topic.
+type TailGap struct {
+	Stream    string `json:"stream"`
+	Partition int32  `json:"partition"`
+	From      int64  `json:"from"`   // the first offset
+	To        int64  `json:"to"`     // the offset after the last
+	Reason    string `json:"reason"` // for people
 }
 
 // Viewer decides which topics a user of the web UI may read.

@@ -42,6 +42,7 @@ func newAudit() *cobra.Command {
 	}, func(c *cobra.Command, client *api.Client, _ []string) error {
 		out := c.OutOrStdout()
 		lastOf := map[string]string{} // the last ID of each gateway: a crash may repeat its last record
+		q.OnGap = warnOfGaps(c)
 		err := client.Tail(c.Context(), q, func(tailed *api.TailRecord) error {
 			var r audit.Record
 			if tailed.Value == nil || json.Unmarshal([]byte(*tailed.Value), &r) != nil {

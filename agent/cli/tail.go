@@ -34,8 +34,8 @@ By default it starts with the next new record. -n starts with the last N that
 match, --since with those since a time, and --from beginning with the oldest.
 With none of these, --until starts with the oldest, and --follow=false prints
 the last 10. With either, tail ends at the last stored record, and fails if
-any may be missing. TIME is an age such as 10m or 2d, or a local time such as
-"2026-03-01 14:00".
+any may be missing. While it follows, it warns about them. TIME is an age such
+as 10m or 2d, or a local time such as "2026-03-01 14:00".
 
 Times from a clock that was not set are corrected, as they are for Kafka. If
 that is impossible, the time is followed by ?, and --since and --until print
@@ -91,6 +91,7 @@ func newTail() *cobra.Command {
 		case !q.Follow:
 			q.Last = defaultTailRecords
 		}
+		q.OnGap = warnOfGaps(c)
 		if asCSV {
 			return exportCSV(c, client, q)
 		}
@@ -185,10 +186,27 @@ func exportCSV(c *cobra.Command, client *api.Client, q api.TailQuery) error {
 	if err != nil {
 		return err
 	}
-	if err = runTail(c.Context(), client, q, rows.Write); err != nil {
-		_ = rows.WriteIncomplete(err) // err may be that the output can't be written
+	var skipped error
+	warn := q.OnGap
+	q.OnGap = func(gap api.TailGap) error {
+		skipped = cmp.Or(skipped, gapError(gap))
+		return warn(gap)
+	}
+	err = runTail(c.Context(), client, q, rows.Write)
+	if cause := cmp.Or(err, skipped); cause != nil {
+		_ = rows.WriteIncomplete(cause) // err may be that the output can't be written
 	}
 	return err
+}
+
+// warnOfGaps returns an api.TailQuery.OnGap that prints a warning.
+func warnOfGaps(c *cobra.Command) func(api.TailGap) error {
+	return func(gap api.TailGap) error { return writeLine(c.ErrOrStderr(), "Warning: %s", gapError(gap)) }
+}
+
+// gapError describes the records that a tail has skipped.
+func gapError(gap api.TailGap) error {
+	return fmt.Errorf("skipped %s of %s/%d at offset %d: %s", human.Plural(gap.To-gap.From, "record"), gap.Stream, gap.Partition, gap.From, gap.Reason)
 }
 
 // showRecord prints one record on one line.

@@ -1,24 +1,23 @@
 package cli
 
 import (
+	"context"
 	"encoding/json"
 	"net"
 	"net/http"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/gossip/base/await"
 )
 
 // stubGateway serves handler on the socket of a new data directory. run runs a command with that, and returns all its output.
 func stubGateway(t *testing.T, handler http.HandlerFunc) (run func(args ...string) string) {
-	data, err := os.MkdirTemp("", "g") // t.TempDir is too long for a socket
-	await.NoError(t, err)
-	t.Cleanup(func() { os.RemoveAll(data) })
+	data := newHost(t).dir
 	l, err := net.Listen("unix", filepath.Join(data, "cistern.sock"))
 	await.NoError(t, err)
 	server := &http.Server{Handler: handler}
@@ -64,5 +63,37 @@ A time with ? is uncertain: the gateway's clock was not set.
 `
 	if got := run("tail"); got != want {
 		t.Errorf("got:\n%swant:\n%s", got, want)
+	}
+}
+
+// gappySource has a gap, and then a record.
+type gappySource struct{ admin.Gatherer }
+
+func (gappySource) Tail(_ context.Context, q api.TailQuery, emit func(*api.TailRecord) error) error {
+	if q.OnGap != nil {
+		if err := q.OnGap(api.TailGap{Stream: "mqtt", Partition: 1, From: 5, To: 8, Reason: "lost"}); err != nil {
+			return err
+		}
+	}
+	return emit(&api.TailRecord{Topic: "a"})
+}
+
+func TestTailWarnsOfGaps(t *testing.T) {
+	data := newHost(t).dir
+	server := &admin.Server{Socket: filepath.Join(data, "cistern.sock"), Gatherer: gappySource{}}
+	serve(t, server)
+	const skipped = "skipped 3 records of mqtt/1 at offset 5: lost"
+	for format, wantEnd := range map[string]string{"--follow": "a  (null)\n", "--json": `"value":null}` + "\n", "--csv": "INCOMPLETE," + skipped + ",,,,,,,\n"} {
+		var out, errOut strings.Builder
+		execute(await.Context(t), []string{"tail", format, "--data", data}, stdio{nil, &out, &errOut})
+		if errOut.String() != "Warning: "+skipped+"\n" || !strings.HasSuffix(out.String(), wantEnd) {
+			t.Errorf("%s: got %q and on stderr %q, want the end %q and a warning", format, &out, &errOut, wantEnd)
+		}
+	}
+
+	var lines strings.Builder
+	await.NoError(t, api.NewClient(server.Socket).Copy(await.Context(t), "/api/v1/tail", &lines))
+	if strings.Count(lines.String(), "\n") != 1 {
+		t.Errorf("a client that did not ask for gaps got %q, want only the record", &lines)
 	}
 }

@@ -2,6 +2,7 @@ package tail
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"sync"
 	"testing"
@@ -177,4 +178,38 @@ func TestFollowNewLocalLogs(t *testing.T) {
 			t.Errorf("got %q and %v, want %q", got, err, want)
 		}
 	})
+}
+
+// A tail that follows reports the records that it skips in their place, even if it has not read any before them.
+func TestFollowReportsGaps(t *testing.T) {
+	for name, test := range map[string]struct {
+		damage func(*siteLog)
+		want   []string
+	}{
+		"lost on disk":           {func(l *siteLog) { l.Lose(2) }, []string{"1", "gap 2-3", "3"}},
+		"overtaken by retention": {func(l *siteLog) { l.DeleteBefore(3) }, []string{"gap 1-3", "3"}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			log := logOf(0)
+			s := sourceOf(t, log)
+			var got []string
+			q := api.TailQuery{Filter: "#", Follow: true, Limit: int64(len(test.want) - 1), OnGap: func(gap api.TailGap) error {
+				got = append(got, fmt.Sprintf("gap %d-%d", gap.From, gap.To))
+				return nil
+			}}
+			done := make(chan error)
+			go func() {
+				done <- s.Tail(t.Context(), q, func(r *api.TailRecord) error { got = append(got, fmt.Sprint(r.Offset)); return nil })
+			}()
+			synctest.Wait()
+			for range 3 {
+				log.Append(logtest.Record(1, "a", ""))
+			}
+			test.damage(log)
+			await.NoError(t, <-done)
+			if !slices.Equal(got, test.want) {
+				t.Errorf("%s: got %q, want %q", name, got, test.want)
+			}
+		})
+	}
 }

@@ -4,12 +4,12 @@
 package tail
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"cistern/agent/api"
@@ -17,7 +17,6 @@ import (
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
-	"cistern/gossip/base/chans"
 	"cistern/gossip/base/fault"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -52,6 +51,7 @@ type tail struct {
 	period  period
 	meter   *Meter // nil to read at full speed
 	emit    Emit
+	onGap   func(api.TailGap) error // nil unless the tail follows
 	logs    []*Range
 	changed chan struct{} // signaled when a followed log has new records
 	missing error         // the first records that could not be read
@@ -197,6 +197,7 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 	ctx, cancel := context.WithCancel(ctx) // ends the watches
 	defer cancel()
 	t.changed = make(chan struct{}, 1)
+	t.onGap = q.OnGap
 	for _, l := range t.logs {
 		t.follow(ctx, l)
 	}
@@ -312,116 +313,6 @@ func (t *tail) seek(ctx context.Context, q *api.TailQuery) error {
 	return newest.Skipped()
 }
 
-// Stored returns the ranges of all stored records of a stream, or of all streams except internal ones if
-// stream is "". They are sorted by partition, and include every record that was acknowledged before the call.
-// If some partitions are unavailable, it also returns an error that names them. Their ranges are missing or
-// may end too early.
-func (s *Source) Stored(ctx context.Context, stream string) (all []*Range, err error) {
-	logs, err := s.tailedLogs(stream)
-	var refreshes []<-chan struct{}
-	for _, log := range logs {
-		if r, ok := log.(fanout.Refresher); ok {
-			refreshes = append(refreshes, r.Refresh())
-		}
-	}
-	for _, done := range refreshes {
-		if done != nil {
-			_ = chans.Await(ctx, done) // the first read reports a canceled ctx
-		}
-	}
-	for id, log := range logs {
-		l := s.rangeOf(id, log)
-		err = errors.Join(err, s.checkEnd(l))
-		c, _ := s.Store.Stream(id.Stream)
-		drainedOrphan := metadata.IsOrphan(id.Stream) && c.Drains()
-		if own, ok := log.(*segstore.Log); ok && drainedOrphan { // earlier records are upstream, and may also be in the site's log
-			l.Next = own.Released()
-		}
-		if holdsRejected(id.Stream) {
-			l.Next = max(l.Next, s.KeptFrom(id))
-		}
-		all = append(all, l)
-	}
-	slices.SortFunc(all, func(a, b *Range) int { return a.Partition.Compare(b.Partition) })
-	return all, err
-}
-
-// rangeOf returns the range of all committed records of a log.
-func (s *Source) rangeOf(id metadata.PartitionID, log fanout.Log) *Range {
-	return &Range{Log: s.corrected(log), Partition: id, End: log.HighWatermark(), Next: log.StartOffset()}
-}
-
-// checkEnd returns an error if acknowledged records may lie beyond the end of a range that was just refreshed. A
-// site's log falls back to a stale high watermark, which suits subscribers, and only a leader advances it.
-func (s *Source) checkEnd(r *Range) error {
-	log, ok := r.stored().(interface{ AckedBelow() (int64, bool) })
-	if !ok {
-		return nil
-	}
-	acked, isKnown := log.AckedBelow()
-	state := s.Image().Partition(r.Partition)
-	hasLeader := state != nil && state.Leader != metadata.NoNode
-	if isKnown && (hasLeader || acked <= r.End) {
-		return nil
-	}
-	return fmt.Errorf("partition %s is unavailable, so records may be missing; see `cistern status`", r.Partition)
-}
-
-// tailedLogs returns the logs for Stored, and an error for those that can't be opened. It opens the site's logs
-// concurrently, because another gateway's first response can be slow.
-func (s *Source) tailedLogs(stream string) (map[metadata.PartitionID]fanout.Log, error) {
-	logs := map[metadata.PartitionID]fanout.Log{}
-	for _, log := range s.Store.Logs() {
-		if isTailed(log.Partition().Stream, stream) {
-			logs[log.Partition()] = log
-		}
-	}
-	var (
-		mu      sync.Mutex
-		failed  error
-		opening sync.WaitGroup
-	)
-	for name, state := range s.Image().Streams {
-		for n := range state.Config.Partitions {
-			if !isTailed(name, stream) || metadata.IsAdopted(name) { // orphaned records are only read from a local copy
-				continue
-			}
-			opening.Go(func() {
-				id := metadata.PartitionID{Stream: name, Partition: n}
-				log, err := s.Log(id)
-				mu.Lock()
-				defer mu.Unlock()
-				delete(logs, id) // the store has an empty log for a partition without a local replica
-				if err == nil {
-					logs[id] = log
-				}
-				failed = errors.Join(failed, err)
-			})
-		}
-	}
-	opening.Wait()
-	return logs, failed
-}
-
-// isTailed reports whether a tail of the wanted stream includes the named one. Orphaned streams match by
-// their original names.
-func isTailed(name, wanted string) bool {
-	switch {
-	case wanted == metadata.RejectedStream:
-		return holdsRejected(name)
-	case metadata.IsTable(name):
-		return false
-	case wanted != "":
-		return name == wanted || (metadata.IsOrphan(name) && metadata.Origin(name) == wanted)
-	}
-	return !metadata.IsReserved(name) || (metadata.IsOrphan(name) && metadata.Origin(name) != metadata.AuditStream)
-}
-
-// holdsRejected reports whether a stream holds rejected messages: the site's, or those that only this gateway has so far.
-func holdsRejected(name string) bool {
-	return metadata.Origin(name) == metadata.KeptMessagesStream || name == metadata.RejectedStream
-}
-
 // pass emits the batches that the partitions hold now, oldest first. Records that arrive meanwhile wait for the
 // next pass, so that a busy partition can't starve the others.
 func (t *tail) pass(ctx context.Context) error {
@@ -486,17 +377,20 @@ func (t *tail) readBytes() int {
 }
 
 // read buffers the next batches of a partition, unless some are buffered already. It skips records that were
-// deleted by retention or lost on disk, and notes them in t.missing.
+// deleted by retention or lost on disk.
 func (t *tail) read(l *Range) error {
 	for len(l.batches) == 0 && !l.large && l.Next < l.passEnd {
 		batches, gap, err := logreader.Read(paced(l.Log), l.Next, nil, t.readBytes())
 		willRetry := l.End < 0 && l.isSiteLog() // in the next pass
 		switch {
 		case gap != nil:
-			if l.hasBegun || !errors.Is(gap.Cause, logreader.ErrDeleted) { // otherwise the log merely starts later
-				t.noteMissing(l, gap.Cause)
+			hasNewRecords := l.End < 0 && gap.To > l.storedEnd
+			startsLater := errors.Is(gap.Cause, logreader.ErrDeleted) && !l.hasBegun && !hasNewRecords
+			if startsLater {
+				l.Next = gap.To
+			} else if err := t.skip(l, gap.To, gap.Cause); err != nil {
+				return err
 			}
-			l.Next = gap.To
 		case err == nil:
 			l.hasBegun = true
 			return l.setBatches(batches)
@@ -510,6 +404,17 @@ func (t *tail) read(l *Range) error {
 		}
 	}
 	return nil
+}
+
+// skip reports that the records from l.Next to end-1 are gone, and moves past them.
+func (t *tail) skip(l *Range, end int64, cause error) error {
+	t.noteMissing(l, cause)
+	gap := api.TailGap{Stream: shownName(l.Partition.Stream), Partition: l.Partition.Partition, From: l.Next, To: end, Reason: cause.Error()}
+	l.Next = end
+	if t.onGap == nil {
+		return nil
+	}
+	return t.onGap(gap)
 }
 
 // noteMissing notes that the records at l.Next can't be read.
@@ -534,16 +439,17 @@ func (r *Range) setBatches(b []byte) error {
 func (t *tail) emitBatch(l *Range, h *batch.Header, b []byte) error {
 	for r, err := range batch.Records(b, batch.MaxDecodedBytes) {
 		if err != nil {
-			t.noteMissing(l, err)
-			break // the rest of the batch is a gap, as it is for every other reader
+			return t.skip(l, h.NextOffset(), err) // the rest of the batch is a gap, as it is for every other reader
 		}
-		if r.Offset < l.Next || !t.selects(l, &r, h.ClockUnset()) {
+		if r.Offset < l.Next {
+			continue
+		}
+		l.Next = r.Offset + 1
+		if !t.selects(l, &r, h.ClockUnset()) {
 			continue
 		}
 		rec := Record(l.Partition, &r, h.ClockUnset())
-		if rec.Stream = metadata.Origin(rec.Stream); holdsRejected(rec.Stream) {
-			rec.Stream = metadata.RejectedStream
-		}
+		rec.Stream = shownName(rec.Stream)
 		if err := t.emit(rec); err != nil {
 			return err
 		}
@@ -554,7 +460,18 @@ func (t *tail) emitBatch(l *Range, h *batch.Header, b []byte) error {
 
 // selects reports whether the tail emits a record of l. isUndated is as for [Record].
 func (t *tail) selects(l *Range, r *batch.Record, isUndated bool) bool {
-	return t.matches(r) && t.period.includes(l, r, isUndated)
+	return t.matches(r) && !t.isInternal(l.Partition.Stream, r) && t.period.includes(l, r, isUndated)
+}
+
+// isInternal reports whether a record is the downlink's bookkeeping rather than a message.
+func (t *tail) isInternal(stream string, r *batch.Record) bool {
+	switch metadata.Origin(stream) {
+	case metadata.CommandsStream:
+		return bytes.HasPrefix(record.TopicBytes(r), []byte("$")) // control records and admin requests
+	case metadata.ReceiptsStream:
+		return t.viewer != nil // receipts go to Kafka, but are not in the web UI's topics
+	}
+	return false
 }
 
 // matches reports whether a record's topic matches the filter, and the viewer may read it.

@@ -117,3 +117,40 @@ func TestTailOfUnavailablePartition(t *testing.T) {
 		})
 	}
 }
+
+type anyViewer struct{}
+
+func (anyViewer) MayReceive(string) bool { return true }
+
+func TestInternalRecordsAreOmitted(t *testing.T) {
+	logs := map[string]*siteLog{}
+	image := &metadata.Image{Index: 1, Streams: map[string]*metadata.StreamState{}}
+	for stream, topics := range map[string][]string{
+		metadata.CommandsStream: {"cmd/press", "$skipped", "$rejected/cmd/press", "$cistern/config"},
+		metadata.ReceiptsStream: {"cistern-receipts/site/1"},
+		"mqtt":                  {"$key of a Kafka client"},
+	} {
+		logs[stream] = &siteLog{}
+		image.Streams[stream] = imageWith(1).Streams["mqtt"]
+		for _, topic := range topics {
+			logs[stream].Append(logtest.Record(1, topic, ""))
+		}
+	}
+	s := &Source{Store: newStore(t), Image: func() *metadata.Image { return image }}
+	s.Log = func(id metadata.PartitionID) (fanout.Log, error) { return logs[id.Stream], nil }
+	for name, test := range map[string]struct {
+		q    api.TailQuery
+		want []string
+	}{
+		"all":          {api.TailQuery{Beginning: true}, []string{"cmd/press", "cistern-receipts/site/1", "$key of a Kafka client"}},
+		"last command": {api.TailQuery{Stream: metadata.CommandsStream, Last: 1}, []string{"cmd/press"}},
+		"web UI":       {api.TailQuery{Beginning: true, Viewer: anyViewer{}}, []string{"cmd/press"}},
+	} {
+		test.q.Filter = "#"
+		var got []string
+		await.NoError(t, s.Tail(t.Context(), test.q, func(r *api.TailRecord) error { got = append(got, r.Topic); return nil }))
+		if !slices.Equal(got, test.want) {
+			t.Errorf("%s: got %q, want %q", name, got, test.want)
+		}
+	}
+}
