@@ -68,12 +68,12 @@ func (c *conn) takeOver(ctx context.Context, old *conn) {
 	old.end(packet.SessionTakenOver, "another connection uses this client id")
 }
 
-const presumedGoneReason = "the site had presumed the client gone"
+const presumedGoneReason = "the site had presumed the client gone, or connected elsewhere"
 
 // takenOverBySite implements session.Client.TakenOver.
-func (c *conn) takenOverBySite(hasMoved bool) {
+func (c *conn) takenOverBySite(isDisplaced bool) {
 	reason := presumedGoneReason
-	if hasMoved {
+	if isDisplaced {
 		reason = "the client has connected to another gateway"
 	}
 	c.end(packet.SessionTakenOver, reason)

@@ -230,15 +230,15 @@ func (d *Durable) handleChange(key string) {
 		d.loadProcess(key)
 		return
 	}
-	if conn, hasMoved := d.reconcile(key); conn != nil {
-		conn.TakenOver(hasMoved)
+	if conn, isDisplaced := d.reconcile(key); conn != nil {
+		conn.TakenOver(isDisplaced)
 	}
 	d.publishIfClaimed(key)
 }
 
 // reconcile reconciles a client's entry in the table with this gateway's. If the local connection must be
-// closed, it returns that connection.
-func (d *Durable) reconcile(id string) (toClose *Client, hasMoved bool) {
+// closed, it returns that connection. isDisplaced is as for Client.TakenOver.
+func (d *Durable) reconcile(id string) (toClose *Client, isDisplaced bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.indexKey(id)
@@ -246,7 +246,7 @@ func (d *Durable) reconcile(id string) (toClose *Client, hasMoved bool) {
 	cl := d.clients[id]
 	if cl != nil && cl.conn != nil {
 		toClose = d.reconcileConnected(cl, e)
-		return toClose, toClose != nil && !cl.isAdoptedBy(cl.successor)
+		return toClose, toClose != nil && cl.successor.TookOver && d.isConnectedElsewhere(cl.successor)
 	}
 	d.reconcileOffline(id, cl, e)
 	return nil, false

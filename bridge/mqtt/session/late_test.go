@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"cistern/gossip/metadata"
@@ -224,6 +225,50 @@ func TestSessionsAreWrittenAfterReconnect(t *testing.T) {
 		first.CleanStart, second.CleanStart = false, false
 		if first.connect(s.stores[1]) == nil || second.connect(s.stores[2]) == nil {
 			t.Error("a session was lost")
+		}
+	})
+}
+
+// watchTakeover opens a new session, and returns a channel that gets the argument of its TakenOver.
+func (st *store) watchTakeover(t *testing.T, key string) <-chan bool {
+	ends := make(chan bool, 1)
+	c := &Client{Key: key, CleanStart: true, Expiry: 3600, State: func() *State { return &State{} }, Idle: func() bool { return true }}
+	c.TakenOver = func(isDisplaced bool) { ends <- isDisplaced }
+	if _, err := st.Open(t.Context(), c); err != nil {
+		t.Fatal(err)
+	}
+	return ends
+}
+
+// A device has left a gateway that saves its session only much later, with a version that seems newer. That is no sign of a second device.
+func TestLateSessionDisplacesNobody(t *testing.T) {
+	for _, hasNoticed := range []bool{false, true} {
+		inSite(t, func(t *testing.T, s *site) {
+			previous := s.stores[0]
+			previous.cut()
+			previous.mu.Lock()
+			previous.clock.observe(previous.clock.now() + ms(time.Hour))
+			previous.mu.Unlock()
+			previous.watchTakeover(t, "valve")
+			if hasNoticed {
+				previous.Close("valve", End{State: &State{}, Expiry: 3600})
+			}
+			ends := s.stores[1].watchTakeover(t, "valve")
+			previous.heal()
+			if <-ends {
+				t.Errorf("the previous gateway has noticed the end: %t: the device counts as displaced by another one", hasNoticed)
+			}
+		})
+	}
+}
+
+func TestSecondDeviceDisplacesTheFirst(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		ends := s.stores[0].watchTakeover(t, "valve")
+		synctest.Sleep(time.Second)
+		s.stores[1].watchTakeover(t, "valve")
+		if !<-ends {
+			t.Error("the first device does not count as displaced")
 		}
 	})
 }

@@ -155,7 +155,10 @@ type Client struct {
 
 	// TakenOver is called when the client has connected to another gateway, or when the site has presumed it
 	// gone. It must close the local connection. Close then hands the session over to the other gateway.
-	TakenOver func(hasMoved bool)
+	//
+	// isDisplaced means that an open connection there has taken over from an open one. Only that suggests a second device. Any
+	// other entry may be the client's own from earlier, saved late by a gateway whose site clock was ahead.
+	TakenOver func(isDisplaced bool)
 	// Evict is called when the session has been evicted because its principal uses the most space. It must
 	// close the connection.
 	Evict func()
