@@ -216,3 +216,35 @@ func TestUnrelatedRecordsAreNotMissed(t *testing.T) {
 		}
 	})
 }
+
+// The same holds while a session is connected, and if only a later route would match its topics.
+func TestUnrelatedRecordsAreNotMissedLive(t *testing.T) {
+	for _, filter := range []string{"valve/1", "valve/+", "$share/g/valve/+"} {
+		synctest.Test(t, func(t *testing.T) {
+			g := startRerouted(t, func(c *setup) {
+				logs := c.Logs
+				c.Logs = func(p metadata.PartitionID) (fanout.Log, error) {
+					log, err := logs(p)
+					return expiredLog{log}, err
+				}
+			})
+			g.mu.Lock()
+			g.router = newTestRouter(t, []record.Route{{Filter: "valve/#", Stream: "b", Acks: metadata.AcksAll}, {Filter: "#", Stream: "a", Acks: metadata.AcksAll}})
+			g.routable = g.router.Partitions("#")
+			related := g.router.Partitions("valve/1")[0]
+			g.mu.Unlock()
+			c, _ := g.resume(packet.V311, "valve")
+			c.sendSubscribe(1, filter)
+			c.collect(packet.TypeSuback)
+			missedAfter := func(p metadata.PartitionID) uint64 {
+				g.store.log(p).append(batch.Record{})
+				synctest.Wait()
+				return g.count.deliveryMissed.Get()
+			}
+			got := []uint64{missedAfter(metadata.PartitionID{Stream: "a"}), missedAfter(related)}
+			if !slices.Equal(got, []uint64{0, 1}) {
+				t.Errorf("%s: missed %v records after a loss in the other stream and in its own, want 0 and 1", filter, got)
+			}
+		})
+	}
+}

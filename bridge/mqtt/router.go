@@ -8,6 +8,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
+	"cistern/bridge/mqtt/topicmap"
 	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -144,6 +145,21 @@ func (r *Router) Partitions(filter string) (ids []metadata.PartitionID) {
 		}
 	}
 	return ids
+}
+
+// selected is like Partitions, but omits the routes that can get no message for the filter, because an earlier route takes them all.
+func (r *Router) selected(filter string) []metadata.PartitionID {
+	last := slices.IndexFunc(r.routes, func(r *route) bool { return topicmap.Covers(r.Filter, filter) })
+	if last < 0 {
+		return r.Partitions(filter)
+	}
+	reachable := Router{routes: slices.Clone(r.routes[:last+1])}
+	for _, later := range r.routes[last+1:] {
+		if later.HasKafkaProducers || later.Stream == metadata.CommandsStream { // their records bypass the routes
+			reachable.routes = append(reachable.routes, later)
+		}
+	}
+	return reachable.Partitions(filter)
 }
 
 // withCommands returns a topic's partition p, plus the commands partition if a route names the commands

@@ -119,7 +119,7 @@ func New(config Config) *Server {
 	s.registry, _ = s.sessions.(session.Registry)
 	s.recovery = newRecovery(s, s.sessions, s.limiter)
 	s.sysTopics = newSysTopics(s)
-	routed := func(filter string) []metadata.PartitionID { return config.Routes.Router().Partitions(filter) }
+	routed := func(filter string) []metadata.PartitionID { return config.Routes.Router().selected(filter) }
 	s.fanout = fanout.New(fanout.Config{Logs: config.Logs, Routed: routed, Retained: s.retained(), Site: config.Shares, Seconds: s.sessions.Seconds, Memory: (*fanoutMemory)(s.memory),
 		Report: s.problems.ReportShortage, Lists: &s.memory.queues, Missed: s.count.deliveryMissed, QueueQoS0: config.QueueQoS0, IsOwn: config.IsOwn, Interest: config.Interest, Logger: log})
 	return s

@@ -144,24 +144,27 @@ func (t *tail) advance(next int64) {
 
 // skip advances the tail past records that have been deleted or lost.
 func (t *tail) skip(gap *logreader.Gap) {
-	if first := t.next.Load(); first < gap.To && t.expectsMessages() {
+	if first := t.next.Load(); first < gap.To && t.expectsMessages(gap.To) {
 		t.f.c.Missed.Add(int(min(gap.To-first, math.MaxInt32)))
 		t.f.c.Logger.Warn("mqtt: subscribers missed records", incident.MessagesMissed.Attr(), "partition", t.p.id.String(), "first", first, "last", gap.To-1, "error", gap.Cause)
 	}
 	t.advance(gap.To)
 }
 
-// expectsMessages reports whether the routes send messages for the tail's members to its partition. Otherwise
-// the retention of any stream would raise a warning for every session that was offline.
-func (t *tail) expectsMessages() bool {
-	if t == t.p.live { // it has no list of members
-		return t.hasRoute
-	}
-	for _, pr := range t.members {
-		for _, sub := range pr.reader.Subscriptions() {
-			if t.f.isRouted(sub.Filter, t.p.id) {
-				return true
-			}
+// expectsMessages reports whether a member still needs the records below end, and the routes send messages for it to the tail's
+// partition. Otherwise the retention of any stream would raise a warning for every session, since those read all streams.
+func (t *tail) expectsMessages(end int64) bool {
+	filters := map[string]struct{}{}
+	t.f.mu.RLock()
+	t.f.tree.root.walk(func(sub *subscription) {
+		if s := sub.in(t.p); s != nil && s.tail.Load() == t && max(s.next, s.from, sub.starts[t.p.id]) < end {
+			filters[sub.topicFilter()] = struct{}{}
+		}
+	})
+	t.f.mu.RUnlock()
+	for filter := range filters {
+		if t.f.isRouted(filter, t.p.id) {
+			return true
 		}
 	}
 	return false

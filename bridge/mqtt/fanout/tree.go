@@ -153,3 +153,19 @@ func (n *treeNode) appendSubs(dst []*subscription) []*subscription {
 	}
 	return dst
 }
+
+// walk calls visit for each subscription at or below n, which may be nil.
+func (n *treeNode) walk(visit func(*subscription)) {
+	if n == nil {
+		return
+	}
+	for sub := n.subs; sub != nil; sub = sub.next {
+		visit(sub)
+	}
+	for _, child := range []*treeNode{n.plus, n.hash, n.only} {
+		child.walk(visit)
+	}
+	for _, child := range n.children {
+		child.walk(visit)
+	}
+}
