@@ -97,6 +97,7 @@ type Agent struct {
 	downlink     *downlink.Downlink
 	servers      *servers.Servers
 	status       *admin.Server
+	earlySocket  *admin.EarlySocket // until status listens
 	reporter     *health.Reporter
 
 	isReady atomic.Bool // all parts are running

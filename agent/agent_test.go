@@ -22,6 +22,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest/ingesttest"
@@ -139,6 +140,46 @@ func TestRunAndStop(t *testing.T) {
 	}
 }
 
+// onJournalOpen is a log that calls itself once the journal is open. The start waits for that.
+type onJournalOpen func()
+
+func (f onJournalOpen) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), "journal open") {
+		f()
+	}
+	return len(line), nil
+}
+
+// A gateway that is still opening says so. Then it serves the same socket, or closes it.
+func TestStatusWhileOpening(t *testing.T) {
+	c := newAgent(t, "").config
+	socket, _ := c.SocketPath()
+	client := api.NewClient(socket)
+	errs := make(chan error, 1)
+	log := slog.New(slog.NewTextHandler(onJournalOpen(func() {
+		_, err := api.PauseDrain.Send(await.Context(t), client, api.PauseRequest{})
+		errs <- err
+	}), nil))
+
+	broken := c
+	broken.MQTT.PasswordFile = "/nonexistent"
+	if New(broken, "test", log).run(t.Context()) == nil {
+		t.Fatal("it has started without its password file")
+	}
+	if err := <-errs; fault.CodeOf(err) != fault.Unavailable || !strings.Contains(err.Error(), "is starting") {
+		t.Errorf("while it opens: got %v, want to hear that it is starting", err)
+	}
+	if _, err := client.Status(await.Context(t)); !errors.Is(err, api.ErrNotRunning) {
+		t.Errorf("after a start that has failed: got %v, want %v", err, api.ErrNotRunning)
+	}
+
+	a := New(c, "test", log)
+	run(t, a)
+	await.True(t, a.isReady.Load, "the gateway to be ready")
+	_, err := client.Status(await.Context(t))
+	await.NoError(t, err)
+}
+
 // TestStartFails checks that the error names the cause and that the data directory can be reopened.
 func TestStartFails(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
@@ -208,6 +249,7 @@ func (a *Agent) openFor(t *testing.T) {
 			t.Error(err)
 		}
 	})
+	a.earlySocket.Close() // its goroutine would stall virtual time
 }
 
 func (a *Agent) Status() *api.Document { return a.reporter.Status() }

@@ -87,6 +87,7 @@ func (a *Agent) openJournal() (err error) {
 	g := &a.config.Gateway
 	c := a.storeConfig()
 	c.Clock.Boot = a.clock.Boot
+	c.OnLocked = a.listenEarly
 	store, err := segstore.Open(c)
 	if errors.Is(err, segstore.ErrInUse) {
 		return fmt.Errorf("%s: %w", g.Data, ErrInUse)
@@ -104,6 +105,13 @@ func (a *Agent) openJournal() (err error) {
 	a.instanceID = datadir.InstanceID(g.Data, store)
 	a.dataDisk = board.DiskFor(g.Data)
 	return nil
+}
+
+// listenEarly opens the status socket before anything that has to wait for the disk.
+func (a *Agent) listenEarly() {
+	if path, err := a.config.SocketPath(); err == nil { // admin.NewServer reports the error
+		a.earlySocket = admin.ListenEarly(path)
+	}
 }
 
 // openSite opens the metadata, the replicas and the forwarder.
@@ -347,6 +355,7 @@ func (a *Agent) openHealth() error {
 func (a *Agent) handleRequests() {
 	s := a.status
 	s.Log = a.log
+	s.Early = a.earlySocket
 	s.Audit = a.audit
 	s.Gateway = a.otherGateway
 	s.Sets = []*metrics.Set{a.metrics}

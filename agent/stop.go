@@ -57,6 +57,7 @@ func (a *Agent) stop(parts *part.Supervisor, cause error) error {
 		a.rosterFile.SkipLast()
 	}
 	a.log.Info("stopping")
+	a.earlySocket.Close()
 	a.heartbeat.Expect(process.MaxStop, "the stop")
 	a.board.Show(board.ShuttingDown)
 	parts.CancelEarly() // stop accepting records
@@ -139,6 +140,7 @@ func runWithTimeout(limit time.Duration, action string, f func() error) error {
 
 // close closes the parts that open created, the journal last.
 func (a *Agent) close() error {
+	a.earlySocket.Close()
 	if a.ingest != nil {
 		a.closeIngest()
 	}

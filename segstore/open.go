@@ -110,18 +110,21 @@ func (s *Store) open() error {
 	if err := s.fs.MkdirAll(s.cfg.segmentDir()); err != nil {
 		return err
 	}
-	// An earlier process may have exited before syncing the directories it created.
-	for _, dir := range []string{filepath.Dir(s.cfg.Dir), s.cfg.Dir, s.cfg.segmentDir()} {
-		if err := s.fs.SyncDir(dir); err != nil {
-			return err
-		}
-	}
 	var err error
 	if s.lock, err = s.fs.Lock(filepath.Join(s.cfg.Dir, lockFile)); err != nil {
 		if errors.Is(err, vfs.ErrLocked) {
 			return ErrInUse
 		}
 		return err
+	}
+	if s.cfg.OnLocked != nil {
+		s.cfg.OnLocked()
+	}
+	// An earlier process may have exited before syncing the directories it created.
+	for _, dir := range []string{filepath.Dir(s.cfg.Dir), s.cfg.Dir, s.cfg.segmentDir()} {
+		if err := s.fs.SyncDir(dir); err != nil {
+			return err
+		}
 	}
 	s.state = newState(func(c *change) error { return s.stateLane().save(c) }, s.log)
 	m, err := s.readManifest()

@@ -38,6 +38,7 @@ type Config struct {
 	MaxBytes     int64 // total size of segments and packed files; 0 means 80% of the file system's free space
 	SegmentBytes int64 // size of one segment; 0 means DefaultSegmentBytes
 	Logger       *slog.Logger
+	OnLocked     func() // if set, Open calls it once it has locked Dir, before it waits for the disk
 	Version      string // version of this binary, which other versions report in FormatError; "" keeps the stored one
 
 	// FS and Clock let tests inject a faulty file system and clocks.

@@ -88,6 +88,8 @@ type Server struct {
 
 	Log *slog.Logger
 
+	Early *EarlySocket // Listen takes the socket over from it; may be nil
+
 	handlers        map[*api.Route]api.Handler // see Register
 	shutdownTimeout time.Duration              // how long to wait for in-flight requests on shutdown; 0 means defaultShutdownTimeout
 	adminTails      tailLimit                  // through the socket and the site port
@@ -124,7 +126,7 @@ func (s *Server) Listen() error {
 	s.topicQueries = quota.NewPool("topic queries", maxTopicQueries, api.WriteTimeout, nil)
 	s.forwards = quota.NewPool("forwarded requests", maxForwards, api.WriteTimeout, nil)
 	if s.Socket != "" {
-		unix, err := listenUnix(s.Socket)
+		unix, err := s.listenSocket()
 		if err != nil {
 			return fmt.Errorf("status socket: %w", err)
 		}
