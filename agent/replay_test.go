@@ -28,6 +28,7 @@ import (
 	"cistern/bridge/record"
 	"cistern/bridge/status"
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -427,4 +428,20 @@ func proxyConn(gateway net.Conn, address string) {
 	defer broker.Close()
 	go func() { io.Copy(gateway, broker); gateway.Close() }()
 	io.Copy(broker, gateway)
+}
+
+// Trying again would not help.
+func TestReplayOfUnknownPartition(t *testing.T) {
+	a := newAgent(t, fmt.Sprintf("[uplink.kafka]\nbrokers = [%q]\n", newUpstream(t, 1).ListenAddrs()[0]))
+	run(t, a)
+	a.awaitMQTT(t)
+	for p, want := range map[metadata.PartitionID]fault.Code{
+		{Stream: "mqtt", Partition: 99}: fault.NotFound,
+		{Stream: "none"}:                fault.NotFound,
+		{Stream: "mqtt", Partition: -1}: fault.Invalid,
+	} {
+		if _, err := a.replay(await.Context(t), api.ReplayRequest{Partitions: []metadata.PartitionID{p}}); fault.CodeOf(err) != want {
+			t.Errorf("%s: got %v, want the code %s", p, err, want)
+		}
+	}
 }

@@ -76,6 +76,15 @@ func (u *Upstream) Replay(ctx context.Context, r api.ReplayRequest, report func(
 	return fault.NotFound.Errorf("no stored record is in that range: %s", plan.describe())
 }
 
+// checkExists returns an error if a partition does not exist or is never drained, so that trying again would not help.
+func (u *Upstream) checkExists(p metadata.PartitionID) error {
+	if p.Stream == "" || p.Partition < 0 { // these would select all
+		return fault.Invalid.Errorf("%q is not a partition", p)
+	}
+	_, err := u.drainedPartitions(p.Stream, p.Partition)
+	return err
+}
+
 // replayPlan is what the gateways of a site can replay.
 type replayPlan struct {
 	partitions map[string][]metadata.PartitionID // by gateway
@@ -287,7 +296,7 @@ func (u *Upstream) replayLocal(ctx context.Context, r api.ReplayRequest, report 
 	for _, p := range r.Partitions {
 		source, err := u.replaySource(p)
 		if err != nil {
-			return err
+			return cmp.Or(u.checkExists(p), err)
 		}
 		if r.Records == api.PreviousCluster {
 			source.Begin, source.End = left[p].From, left[p].To
