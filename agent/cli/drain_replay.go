@@ -175,7 +175,7 @@ type replayResult struct {
 }
 
 func (f *replayFlags) run(c *cobra.Command, client *api.Client, _ []string) error {
-	if err := f.check(gatewayTime(c.Context(), client, f.since, f.until)); err != nil {
+	if err := f.parse(&f.request, gatewayTime(c.Context(), client, f.since, f.until)); err != nil {
 		return err
 	}
 	meter := replayMeter{progressBar: newProgressBar(c.ErrOrStderr())}

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"strings"
@@ -43,7 +44,18 @@ func execute(ctx context.Context, args []string, s stdio) int {
 	root.SetOut(s.out)
 	root.SetErr(s.err)
 	rejectUnknownShells(root) // after SetOut: cobra binds the scripts to the output as it adds the command
-	return printError(s.err, root.ExecuteContext(ctx))
+	if err := rejectSwitchValues(root, args); err != nil {
+		return printError(s.err, err)
+	}
+	var helpErr error // cobra's help can't fail
+	printHelp := root.HelpFunc()
+	root.SetHelpFunc(func(c *cobra.Command, args []string) {
+		if helpErr = checkHelpArguments(c, c.Flags().Args()); helpErr == nil {
+			printHelp(c, args)
+		}
+	})
+	err := root.ExecuteContext(ctx)
+	return printError(s.err, cmp.Or(err, helpErr))
 }
 
 // taggedCommands has the commands of files with a build tag.
@@ -56,12 +68,12 @@ func newRoot() *cobra.Command {
 		Use:           "cistern",
 		Short:         "an MQTT broker that stores and forwards to Kafka",
 		Long:          rootHelp,
-		Version:       fullVersion(),
-		Args:          cobra.ArbitraryArgs, // passes unknown commands to unknownCommand
-		RunE:          unknownCommand,
+		Args:          cobra.ArbitraryArgs, // passes unknown commands to runRoot
+		RunE:          runRoot,
 		SilenceErrors: true,
 		SilenceUsage:  true,
 	}
+	root.Flags().BoolP("version", "v", false, "version for cistern") // cobra's own would ignore a mistyped command
 	root.SetUsageFunc(printUsage)
 	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
 		if flag, unknown := strings.CutPrefix(err.Error(), "unknown flag: "); unknown {
@@ -90,40 +102,13 @@ func newRoot() *cobra.Command {
 	return root
 }
 
-// unknownCommand prints the help if there is no command. For an unknown command it returns an error
-// that suggests a similar one.
-func unknownCommand(c *cobra.Command, args []string) error {
-	if len(args) == 0 {
-		return c.Help()
+// runRoot handles a command line without a known command.
+func runRoot(c *cobra.Command, args []string) error {
+	if len(args) > 0 {
+		return errUnknownCommand(c, args[0])
 	}
-	hint := "see `cistern help`"
-	c.SuggestionsMinimumDistance = 2
-	if s := c.SuggestionsFor(args[0]); len(s) > 0 {
-		hint = "did you mean `cistern " + s[0] + "`?"
+	if isAsked, _ := c.Flags().GetBool("version"); isAsked {
+		return printf(c, "cistern version %s\n", fullVersion())
 	}
-	return usageError(hint, "unknown command %q", args[0])
-}
-
-// rejectUnknownTopics makes `cistern help TYPO` fail as `cistern TYPO` does, instead of printing the parent's help.
-func rejectUnknownTopics(root *cobra.Command) {
-	root.InitDefaultHelpCmd()
-	help, _, _ := root.Find([]string{"help"}) // it was just added
-	help.Args = func(_ *cobra.Command, topic []string) error {
-		found, rest, _ := root.Find(topic)
-		if found == root && len(rest) > 0 {
-			return unknownCommand(root, rest)
-		}
-		if found.HasSubCommands() {
-			return found.ValidateArgs(rest)
-		}
-		return nil
-	}
-}
-
-// rejectUnknownShells makes `cistern completion` fail for an unknown shell, instead of printing help where a script is expected.
-func rejectUnknownShells(root *cobra.Command) {
-	root.InitDefaultCompletionCmd()
-	completion, _, _ := root.Find([]string{"completion"}) // it was just added
-	completion.Args = subcommands
-	completion.RunE = func(c *cobra.Command, _ []string) error { return c.Help() } // cobra checks only commands that can run
+	return c.Help()
 }

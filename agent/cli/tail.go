@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strconv"
 	"strings"
 	"time"
 
@@ -73,7 +72,7 @@ func newTail() *cobra.Command {
 		Use:   "tail [FILTER]",
 		Short: "print records as they are stored",
 		Long:  tailHelp,
-		Args:  cobra.MatchAll(rejectFollowValue, arguments(0, 1, "one FILTER at most; quote it, since # begins a comment in most shells")),
+		Args:  arguments(0, 1, "one FILTER at most; quote it, since # begins a comment in most shells"),
 	}, func(c *cobra.Command, client *api.Client, args []string) error {
 		if len(args) > 0 {
 			q.Filter = args[0]
@@ -119,19 +118,6 @@ func newTail() *cobra.Command {
 	c.Flags().BoolVar(&asCSV, "csv", false, "print CSV, for spreadsheets")
 	globalBool(c, "json", &asJSON)
 	return c
-}
-
-// rejectFollowValue rejects `--follow false`, which would wait forever for records with the topic "false".
-func rejectFollowValue(c *cobra.Command, args []string) error {
-	if follow, _ := c.Flags().GetBool("follow"); !follow || !c.Flags().Changed("follow") {
-		return nil
-	}
-	for _, arg := range args {
-		if _, err := strconv.ParseBool(arg); err == nil {
-			return usageError("write --follow="+arg+", or omit --follow if "+arg+" is the topic", "the value of --follow needs an equals sign")
-		}
-	}
-	return nil
 }
 
 func checkTail(q *api.TailQuery, from, since, until string, now time.Time) error {
