@@ -85,6 +85,7 @@ func newCheck() *cobra.Command {
 			}
 			if info, err := os.Stat(args[0]); err == nil && info.IsDir() {
 				gateway.data = args[0]
+				gateway.isDataOnly = true
 			} else {
 				gateway.config = args[0]
 			}

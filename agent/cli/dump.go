@@ -83,6 +83,7 @@ func (f *gatewayFlags) openStore(args []string) (*segstore.Inspector, string, er
 			return nil, "", err
 		}
 	} else {
+		f.isDataOnly = f.data != ""
 		c, err := f.loadExisting()
 		if err != nil {
 			return nil, "", err

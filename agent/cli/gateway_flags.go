@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"io/fs"
 	"net"
@@ -16,6 +17,7 @@ import (
 	"cistern/agent/install/service"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip"
+	"cistern/gossip/base/sys"
 	"cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
 )
@@ -25,6 +27,7 @@ type gatewayFlags struct {
 	config, overlay, data string
 	remote                remote
 	isConfigImplied       bool // no flag names config: read has found it in the current directory
+	isDataOnly            bool // the command is about the records in data, and needs no config
 }
 
 func (f *gatewayFlags) addFlags(c *cobra.Command) {
@@ -63,10 +66,10 @@ func serviceAs(u *privdrop.User) *service.Service {
 // dataError is an error of load after which the data directory must not be used at all.
 type dataError struct{ error }
 
-// read reads the local config that the flags name. The flag --data overrides the file's data directory. The
-// caller must not use that directory, except through an api.Client: see load.
+// read reads the local config that the flags name, or else the one in the current directory. The flag --data overrides
+// the file's data directory. The caller must not use that directory, except through an api.Client: see load.
 func (f *gatewayFlags) read() (config.Config, error) {
-	if _, err := os.Stat(config.MainFile); err == nil && f.config == "" && f.data == "" {
+	if _, err := os.Stat(config.MainFile); err == nil && f.config == "" && !f.isDataOnly {
 		f.config = config.MainFile
 		f.isConfigImplied = true
 		if err := checkNotPlanted(f.config); err != nil {
@@ -132,6 +135,9 @@ func (f *gatewayFlags) chooseExisting() {
 
 // findSocket returns the path of the gateway's status socket.
 func (f *gatewayFlags) findSocket() (string, error) {
+	if f.data != "" && f.config == "" {
+		return f.findSocketOfData()
+	}
 	f.chooseExisting()
 	c, err := f.read()
 	if err == nil {
@@ -146,6 +152,29 @@ func (f *gatewayFlags) findSocket() (string, error) {
 		}
 	}
 	return "", err
+}
+
+// findSocketOfData is findSocket for --data without --config. The config in the current directory may have moved the socket,
+// but it may also be another gateway's, or invalid. Neither must keep a command from the gateway that it names.
+func (f *gatewayFlags) findSocketOfData() (string, error) {
+	plain := gatewayFlags{overlay: f.overlay, data: f.data, isDataOnly: true}
+	c, err := plain.read()
+	if err != nil {
+		return "", err
+	}
+	socket, err := c.SocketPath()
+	if _, missing := os.Stat(socket); missing == nil {
+		return socket, nil
+	}
+	implied := *f
+	if c, _ = implied.read(); c.Status.Socket == "" {
+		return socket, err
+	}
+	d, statusErr := api.NewClient(c.Status.Socket).Status(context.Background())
+	if statusErr == nil && !sys.SameFile(d.Gateway.Data, f.data) {
+		return socket, err
+	}
+	return c.Status.Socket, nil
 }
 
 // remote holds the flags for a gateway on another host. The command connects to the gateway's site port,

@@ -38,3 +38,19 @@ func TestSiteAddress(t *testing.T) {
 		}
 	}
 }
+
+// The config in the current directory has moved the socket of the gateway whose data directory is "a".
+func TestFindSocketOfData(t *testing.T) {
+	t.Chdir(newHost(t).dir)
+	await.NoError(t, os.WriteFile("cistern.toml", []byte("status.socket = 'moved.sock'\n"), 0o600))
+	server := newFakeGateway(t, `{"gateway": {"data": "a"}}`).server(t, "a")
+	server.Socket = "moved.sock"
+	serve(t, server)
+	await.NoError(t, os.Mkdir("b", 0o700))
+	for data, want := range map[string]string{"a": "moved.sock", "b": "cistern.sock"} {
+		f := gatewayFlags{data: data}
+		if got, err := f.findSocket(); err != nil || filepath.Base(got) != want {
+			t.Errorf("--data %s: got %s, %v, want %s", data, got, err, want)
+		}
+	}
+}

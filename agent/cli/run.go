@@ -34,6 +34,8 @@ current directory if that exists, or the file given by --config:
 
     $ cistern run --config /etc/cistern/cistern.toml
 
+--data replaces only the config's data directory.
+
 Gateways can share a config file. Options that differ, such as the gateway's
 name or zone, then go in a second file that overrides the first: gateway.toml
 next to cistern.toml, or the file given by --overlay:
