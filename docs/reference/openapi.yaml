@@ -155,7 +155,7 @@ components:
           format: int64
           type: integer
         oldest_seconds:
-          description: age of the first batch according to its timestamp; -1 if there is none
+          description: age of the first batch, or a lower bound if its time is unknown; -1 if there is none
           type: number
         records:
           format: int64
@@ -342,6 +342,10 @@ components:
           description: in Unix ms; 0 if neither its clock nor its upstream can tell
           format: int64
           type: integer
+        now:
+          description: '`now` is the time from which the ages of records count: the true time, or the wall clock''s until that is known. 0.10.0 omits it.'
+          format: date-time
+          type: string
         uptime_ms:
           description: time since that boot
           format: int64
@@ -977,6 +981,16 @@ components:
         - filling
         - full
         - presumed
+    GapLine:
+      description: GapLine is a line of a tail that stands for records that can't be read.
+      properties:
+        gap:
+          allOf:
+            - $ref: '#/components/schemas/TailGap'
+          nullable: true
+      required:
+        - gap
+      type: object
     Gateway:
       description: Gateway identifies the gateway that produced the Document.
       properties:
@@ -2307,7 +2321,7 @@ components:
           format: int64
           type: integer
         first_time:
-          description: of the first record; zero if it can't be read
+          description: of the first record; zero if it can't be read, or its time is unknown
           format: date-time
           type: string
         last_time:
@@ -2552,6 +2566,32 @@ components:
         - safety
         - healthy
       type: object
+    TailGap:
+      description: TailGap is a range of records that were lost, or deleted before the tail got to them. They may have had any topic.
+      properties:
+        from:
+          description: the first offset
+          format: int64
+          type: integer
+        partition:
+          format: int32
+          type: integer
+        reason:
+          description: for people
+          type: string
+        stream:
+          type: string
+        to:
+          description: the offset after the last
+          format: int64
+          type: integer
+      required:
+        - stream
+        - partition
+        - from
+        - to
+        - reason
+      type: object
     TailHeader:
       description: TailHeader is one header of a record.
       properties:
@@ -2583,6 +2623,9 @@ components:
         time:
           format: date-time
           type: string
+        time_uncertain:
+          description: '`time_uncertain` means that `time` is from a clock that was not set, and can''t be corrected, or not yet.'
+          type: boolean
         topic:
           type: string
         value:
@@ -2613,9 +2656,12 @@ components:
         text:
           type: string
         time:
-          description: by the clock of the gateway that received it
+          description: when a gateway received it
           format: date-time
           type: string
+        time_uncertain:
+          description: '`time` is from a clock that was not set, and can''t be corrected'
+          type: boolean
         topic:
           type: string
         truncated:
@@ -4608,7 +4654,7 @@ components:
           format: date-time
           type: string
         time:
-          description: by this gateway's clock
+          description: now, corrected like the times of the messages
           format: date-time
           type: string
         waiting:
@@ -4640,6 +4686,9 @@ components:
           type: integer
         text:
           type: string
+        time_uncertain:
+          description: '`age_seconds` rests on a clock that was not set'
+          type: boolean
         truncated:
           description: only the beginning is included
           type: boolean
@@ -4678,6 +4727,9 @@ components:
           description: when a gateway received it, in Unix milliseconds
           format: int64
           type: integer
+        time_uncertain:
+          description: '`time` is from a clock that was not set, and can''t be corrected'
+          type: boolean
         truncated:
           description: only the beginning is included
           type: boolean
@@ -4693,7 +4745,7 @@ components:
       description: Node is one level of a topic. It is a topic itself if it has `last`, and it may have topics below it.
       properties:
         age_seconds:
-          description: of the newest message, by this gateway's clock
+          description: of the newest message
           type: number
         children:
           items:
@@ -4732,7 +4784,7 @@ components:
       description: Tree is the visible part of the topic tree. It counts only the topics that match the search and that the viewer may read.
       properties:
         age_seconds:
-          description: of the newest message, by this gateway's clock
+          description: of the newest message
           type: number
         children:
           items:
@@ -4980,7 +5032,7 @@ paths:
   /api/v1/clock:
     get:
       description: |-
-        Tells another gateway of the site when this one booted.
+        Tells another gateway of the site when this one booted, and a command what time it is there.
 
         Internal: this operation may change in any release.
 
@@ -5003,7 +5055,7 @@ paths:
           $ref: '#/components/responses/InternalServerError'
         "503":
           $ref: '#/components/responses/ServiceUnavailable'
-      summary: Tells another gateway of the site when this one booted.
+      summary: Tells another gateway of the site when this one booted, and a command what time it is there.
       tags:
         - clock
       x-internal: true
@@ -6246,7 +6298,7 @@ paths:
   /api/v1/tail:
     get:
       description: |-
-        Streams committed records, in order per partition. It starts with the next new record, unless `from`, `since` or `last` selects an earlier one. Each line is a record. If the tail fails after it has started, the last line is an error.
+        Streams committed records, in order per partition. It starts with the next new record, unless `from`, `since` or `last` selects an earlier one. Each line is a record. If the tail fails after it has started, the last line is an error. With the request header `Cistern-Gaps: true`, a tail that follows also sends a JSON line wherever it skips records that are gone.
 
         Served on `socket`, `site-port`, `tcp-loopback`, `tcp-https`. On the TCP address, it needs a login if MQTT does, and the ACL applies to each topic.
       operationId: Tail
@@ -6319,6 +6371,7 @@ paths:
               schema:
                 oneOf:
                   - $ref: '#/components/schemas/TailRecord'
+                  - $ref: '#/components/schemas/GapLine'
                   - $ref: '#/components/schemas/ErrorLine'
           description: Success.
         "400":
