@@ -102,23 +102,34 @@ func Open(cfg Config) (*Store, error) {
 	return s, nil
 }
 
+// lockDir locks the directory. It waits for the disk only if it has to create that first.
+func (s *Store) lockDir() (err error) {
+	path := filepath.Join(s.cfg.Dir, lockFile)
+	if s.lock, err = s.fs.Lock(path); errors.Is(err, fs.ErrNotExist) {
+		if err := s.fs.MkdirAll(s.cfg.Dir); err != nil {
+			return err
+		}
+		s.lock, err = s.fs.Lock(path)
+	}
+	if errors.Is(err, vfs.ErrLocked) {
+		return ErrInUse
+	}
+	if err == nil && s.cfg.OnLocked != nil {
+		s.cfg.OnLocked()
+	}
+	return err
+}
+
 // open locks the directory and carries out the steps listed at the top of this file.
 func (s *Store) open() error {
 	if err := s.checkUnreleased(); err != nil {
 		return err
 	}
+	if err := s.lockDir(); err != nil {
+		return err
+	}
 	if err := s.fs.MkdirAll(s.cfg.segmentDir()); err != nil {
 		return err
-	}
-	var err error
-	if s.lock, err = s.fs.Lock(filepath.Join(s.cfg.Dir, lockFile)); err != nil {
-		if errors.Is(err, vfs.ErrLocked) {
-			return ErrInUse
-		}
-		return err
-	}
-	if s.cfg.OnLocked != nil {
-		s.cfg.OnLocked()
 	}
 	// An earlier process may have exited before syncing the directories it created.
 	for _, dir := range []string{filepath.Dir(s.cfg.Dir), s.cfg.Dir, s.cfg.segmentDir()} {
