@@ -78,6 +78,9 @@ func (v *verifyCommand) run(c *cobra.Command) error {
 	case v.site != "" && !slices.ContainsFunc(view.Sites, func(s fleet.Site) bool { return s.Name == v.site }):
 		return noSuchSite(v.site)
 	}
+	if err := v.times.parse(&times, view.Time); err != nil { // again, since ages must not count from a clock that is behind Kafka's
+		return err
+	}
 	bar := newProgressBar(c.ErrOrStderr())
 	result, err := verify.Run(c.Context(), verify.Config{Kafka: client, Fleet: &view, History: history, Site: v.site, Since: times.Since, Until: times.Until,
 		Progress: func(read, total int64) { bar.showRecords(read, total, time.Now()) }})
