@@ -107,6 +107,9 @@ func withPolicy(h http.Handler) http.Handler {
 	})
 }
 
+// plotLibrary is embedded and served with gzip, which every browser accepts. That keeps 29 kB out of the binary.
+const plotLibrary = "uplot/uPlot.iife.min.js"
+
 // static serves the UI's files. Browsers cache them until the binary contains different ones.
 func static() http.Handler {
 	root, err := fs.Sub(files, "files")
@@ -115,13 +118,23 @@ func static() http.Handler {
 	}
 	server := http.FileServerFS(root)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		name := path.Join(".", r.URL.Path)
+		if name == plotLibrary {
+			name += ".gz"
+		}
 		isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
-		if _, err := fs.Stat(root, path.Join(".", r.URL.Path)); err != nil || !isRead {
+		if _, err := fs.Stat(root, name); err != nil || !isRead {
 			api.NotFound(w, r)
 			return
 		}
 		w.Header().Set("Cache-Control", "no-cache") // revalidate the ETag on every request
 		w.Header().Set("ETag", etag())
+		if path.Ext(name) == ".gz" {
+			w.Header().Set("Content-Type", "text/javascript; charset=utf-8")
+			w.Header().Set("Content-Encoding", "gzip")
+			http.ServeFileFS(w, r, root, name)
+			return
+		}
 		server.ServeHTTP(w, r)
 	})
 }

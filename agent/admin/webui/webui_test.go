@@ -1,8 +1,10 @@
 package webui
 
 import (
+	"compress/gzip"
 	"context"
 	"errors"
+	"io"
 	"io/fs"
 	"net/http"
 	"net/http/httptest"
@@ -10,10 +12,11 @@ import (
 	"testing"
 
 	"cistern/agent/fleet"
+	"cistern/gossip/base/await"
 )
 
-// maxBytes limits the web UI, which is part of the binary and is loaded over slow links. The files have 157,000
-// bytes, a third of them uPlot. The rest is room for small changes.
+// maxBytes limits the web UI, which is part of the binary and is loaded over slow links. The files have 150,000
+// bytes, a sixth of them uPlot. The rest is room for small changes.
 const maxBytes = 165_000
 
 func TestWebUIIsSmall(t *testing.T) {
@@ -68,12 +71,26 @@ func TestFilesAreCached(t *testing.T) {
 	}
 }
 
+func TestPlotLibraryIsCompressedOnce(t *testing.T) {
+	w := get(t, source{}, "/"+plotLibrary, "Accept-Encoding", "gzip")
+	if w.Header().Get("Content-Encoding") != "gzip" || !strings.Contains(w.Header().Get("Content-Type"), "javascript") {
+		t.Fatalf("got %d, %v; want a script with gzip", w.Code, w.Header())
+	}
+	unzipped, err := gzip.NewReader(w.Body)
+	await.NoError(t, err)
+	script, err := io.ReadAll(unzipped)
+	await.NoError(t, err)
+	if !strings.Contains(string(script), "var uPlot=") {
+		t.Errorf("got %.100q, want uPlot", script)
+	}
+}
+
 func TestResponses(t *testing.T) {
 	for path, test := range map[string]struct {
 		code int
 		body string
 	}{
-		"/":                              {200, "<!doctype html>"},
+		"/":                              {200, "<title>Cistern</title>"},
 		"/nothing":                       {404, ""},
 		"/api/v1/fleet":                  {200, `"site":"plant `},
 		"/api/v1/fleet?rows=many":        {400, "rows must be a number"},
