@@ -7,15 +7,29 @@ import (
 )
 
 // Complete sets each partition's state text and the time needed to drain its backlog, so that the CLI and the
-// web UI show the same values.
+// web UI show the same values. It removes halted partitions from the drain's rates, which are averages, and would
+// stay above zero for a while.
 func (d *Document) Complete() {
+	var records, bytes float64 // per second, of the other partitions
+	hasHalted := false
 	for s, p := range d.Partitions() {
-		rate := p.RecordsPerSecond // an average, so it stays above zero for a while after the drain stops
-		if d.IsHalted(p) || p.Behind != nil {
+		if d.IsHalted(p) {
+			hasHalted = hasHalted || p.RecordsPerSecond > 0
+			p.RecordsPerSecond = 0
+			p.BytesPerSecond = 0
+		}
+		records += p.RecordsPerSecond
+		bytes += p.BytesPerSecond
+		rate := p.RecordsPerSecond
+		if p.Behind != nil {
 			rate = 0
 		}
 		p.StateText = partitionState(d, s, p)
 		p.SecondsLeft = TimeLeft(p.Backlog.Records, rate)
+	}
+	if hasHalted {
+		d.Uplink.RecordsPerSecond = min(d.Uplink.RecordsPerSecond, records)
+		d.Uplink.BytesPerSecond = min(d.Uplink.BytesPerSecond, bytes)
 	}
 }
 

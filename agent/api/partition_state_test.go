@@ -18,3 +18,17 @@ func TestSecondsLeft(t *testing.T) {
 		}
 	}
 }
+
+func TestHaltedPartitionsHaveNoRate(t *testing.T) {
+	for state, want := range map[string]float64{status.DrainActive: 30, status.DrainPaused: 10, status.DrainStopped: 10} {
+		partition := func(state string, rate float64) Partition {
+			return Partition{PartitionDrain: status.PartitionDrain{State: state, Throughput: status.Throughput{RecordsPerSecond: rate}}}
+		}
+		d := Document{Streams: []Stream{{Partitions: []Partition{partition(state, 20), partition(status.DrainActive, 10)}}}}
+		d.Uplink.RecordsPerSecond = 30
+		d.Complete()
+		if got, own := d.Uplink.RecordsPerSecond, d.Streams[0].Partitions[0].RecordsPerSecond; got != want || own != want-10 {
+			t.Errorf("%s: got %g/s in all and %g/s from the partition, want %g and %g", state, got, own, want, want-10)
+		}
+	}
+}
