@@ -17,6 +17,9 @@ func ListDevices(all iter.Seq[status.Device], problems []problem.Problem, q api.
 	rejected := rejectedDevices(problems)
 	q.Filter = strings.ToLower(q.Filter)
 	for d := range all {
+		if q.Client == "" {
+			d.Fingerprints = nil
+		}
 		one := api.Device{Device: d}
 		// A different address means that a second device is using the client id.
 		sameDevice := func(r *api.Device) bool { return !d.Connected || r.Address == "" || r.Address == d.Address }

@@ -108,7 +108,7 @@ func (s *Server) addValues(w http.ResponseWriter, r *http.Request, devices []api
 		if d := &devices[i]; err != nil || ctx.Err() != nil {
 			d.LatestProblem = "the gateway is busy with other searches"
 		} else {
-			d.Latest, d.LatestProblem = s.Topics.Latest(ctx, d.Topics, d.Published, viewer)
+			d.Latest, d.LatestProblem = s.Topics.Latest(ctx, &d.Device, viewer)
 		}
 	}
 }

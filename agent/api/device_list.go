@@ -39,8 +39,8 @@ type Device struct {
 	Rejected      string `json:"rejected,omitempty"`       // why the device or its messages are currently rejected
 	RejectedCount int64  `json:"rejected_count,omitempty"` // number of rejected connections, messages and subscriptions
 
-	// Latest has the latest message on each of Topics, whoever published it. It is set only if values were
-	// requested. It lacks a topic if a short search has found no message, or if the client may not read it.
+	// Latest has the device's own last message on each of Topics. It is set only if values were requested. It lacks
+	// a topic if that message was not stored or has expired, or if the client may not read it.
 	Latest        []TopicValue `json:"latest,omitempty"`
 	LatestProblem string       `json:"latest_problem,omitempty"` // why Latest may be incomplete or outdated, such as an unavailable partition
 }
@@ -82,6 +82,16 @@ func (d *Device) Merge(other Device) Device {
 	topics = slices.Compact(topics)
 	merged.Topics = topics[:min(len(topics), status.MaxDeviceTopics)]
 	merged.MoreTopics = d.MoreTopics || other.MoreTopics || len(topics) > len(merged.Topics)
+	merged.Fingerprints = nil
+	for _, topic := range merged.Topics {
+		last := d.Fingerprint(topic)
+		if f := other.Fingerprint(topic); f.Time.After(last.Time) {
+			last = f
+		}
+		if last.Topic != "" {
+			merged.Fingerprints = append(merged.Fingerprints, last)
+		}
+	}
 	if merged.Published.IsZero() { // a gateway of an earlier version does not know it
 		merged.Published = cmp.Or(d.Published, other.Published)
 	}

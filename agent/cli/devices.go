@@ -28,7 +28,7 @@ come first, and the reasons follow the table.
 
 FILTER matches part of the client id, user, address or rejection reason. If it
 matches one device, or is a whole client id, the command also shows that
-device's last message, its topics with their latest values, its connection and
+device's last message, its own last value on each topic, its connection and
 its session. --node NAME omits the devices that are connected to other gateways.
 
 A device is "silent" if it is connected but has stopped publishing, and

@@ -71,7 +71,7 @@ func (s state) logged(kind incident.Kind, seconds float64, text string) {
 func (s state) loseDevices(names ...string) {
 	for _, name := range names {
 		device := s.Roster.Connect(roster.Client{ID: name})
-		s.Roster.Publish(device, []byte("temp"))
+		s.Roster.Publish(device, []byte("temp"), nil, time.Now())
 		time.Sleep(time.Minute)
 		s.Roster.Disconnect(device, roster.End{Reason: "connection lost"})
 	}
@@ -367,7 +367,7 @@ var examples = []struct {
 	{"a sleepy device does not wake up", standalone, func(s state) {
 		for range 6 {
 			device := s.Roster.Connect(roster.Client{ID: "probe"})
-			s.Roster.Publish(device, []byte("temp"))
+			s.Roster.Publish(device, []byte("temp"), nil, time.Now())
 			time.Sleep(time.Second)
 			s.Roster.Disconnect(device, roster.End{Reason: "connection lost"})
 			time.Sleep(10 * time.Minute)
@@ -375,7 +375,7 @@ var examples = []struct {
 		time.Sleep(time.Hour)
 	}},
 	{"silence", standalone, func(s state) {
-		s.Roster.Publish(s.Roster.Connect(roster.Client{ID: "press-7"}), []byte("temp"))
+		s.Roster.Publish(s.Roster.Connect(roster.Client{ID: "press-7"}), []byte("temp"), nil, time.Now())
 		for i := range int64(10) {
 			time.Sleep(5 * time.Second)
 			s.Roster.Poll(i)

@@ -123,7 +123,7 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 			return err
 		}
 	}
-	c.s.roster.Publish(c.listed.Load(), p.Topic)
+	c.s.roster.Publish(c.listed.Load(), p.Topic, p.Payload, c.clock.lastRead)
 	c.activity.count++
 	c.activity.levels |= 1 << p.QoS
 	c.s.count.received[p.QoS].Inc()

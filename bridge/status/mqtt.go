@@ -1,6 +1,7 @@
 package status
 
 import (
+	"hash/crc32"
 	"time"
 )
 
@@ -23,6 +24,9 @@ type Device struct {
 	Topics         []string  `json:"topics,omitempty"`          // at most MaxDeviceTopics that it published to, starting with those of its latest connection
 	MoreTopics     bool      `json:"more_topics,omitempty"`     // it has others, or some that are too long to be listed
 
+	// Fingerprints identify its last message on each of Topics. They are set only if the device's details were requested.
+	Fingerprints []Fingerprint `json:"fingerprints,omitempty"`
+
 	// Script is the same for offline clients that seem to be runs of one program, which takes a new client ID each
 	// time. A list shows only the latest run. The value is opaque, and "" for all other clients.
 	Script string `json:"script,omitempty"`
@@ -42,6 +46,32 @@ type Device struct {
 
 // MaxDeviceTopics limits Device.Topics.
 const MaxDeviceTopics = 8
+
+// Fingerprint identifies a client's message in the logs, whose records do not name their publisher.
+type Fingerprint struct {
+	Topic    string    `json:"topic"`
+	Time     time.Time `json:"time"`     // the record's timestamp
+	Checksum uint32    `json:"checksum"` // of the payload
+}
+
+// Fingerprint returns that of the device's last message on a topic, or the zero value.
+func (d *Device) Fingerprint(topic string) Fingerprint {
+	for _, f := range d.Fingerprints {
+		if f.Topic == topic {
+			return f
+		}
+	}
+	return Fingerprint{}
+}
+
+// ChecksumBits is the size of a Fingerprint's checksum. It only has to tell apart the messages on one topic in one millisecond.
+const ChecksumBits = 22
+
+// Checksum returns Fingerprint.Checksum for a payload. Every message pays for it, so it reads only the beginning.
+func Checksum(payload []byte) uint32 {
+	const maxBytes = 256
+	return crc32.Update(uint32(len(payload)), crc32.IEEETable, payload[:min(len(payload), maxBytes)]) & (1<<ChecksumBits - 1)
+}
 
 // Values of Device.Absence.
 const (

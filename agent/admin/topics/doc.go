@@ -1,5 +1,5 @@
 // Package topics answers the web UI's questions about a site's data: which MQTT topics exist ([Browser.Tree]),
-// which messages are stored for one of them ([Browser.History]), and what a device's topics hold ([Browser.Latest]).
+// which messages are stored for one of them ([Browser.History]), and what a device last sent ([Browser.Latest]).
 //
 // All read the logs, so they work during an outage and cover all gateways of the site. Ingest does nothing
 // for them. The tree's index is built by the requests themselves, each of which reads for a short time: first

@@ -19,6 +19,7 @@ import (
 	"cistern/agent/admin/tail/tailtest"
 	"cistern/agent/api"
 	"cistern/bridge/record"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -333,37 +334,94 @@ func TestHistoryOfLargeMessages(t *testing.T) {
 	}
 }
 
-// latest returns the result of Latest in one line, such as "a=1 b=2".
-func (s *site) latest(published time.Time, viewer api.Viewer, topics ...string) string {
-	values, problem := s.Latest(s.t.Context(), topics, published, viewer)
+// send publishes a message of a device.
+func (s *site) send(d *status.Device, topic, payload string) {
+	now := time.UnixMilli(time.Now().UnixMilli())
+	s.logs[len(topic)%2].Append(logtest.Record(now.UnixMilli(), topic, payload))
+	d.Published = now
+	d.Topics = append(d.Topics, topic)
+	d.Fingerprints = append(d.Fingerprints, status.Fingerprint{Topic: topic, Time: now, Checksum: status.Checksum([]byte(payload))})
+}
+
+// checkLatest compares the result of Latest with a line such as "a=1 b=2".
+func (s *site) checkLatest(d *status.Device, viewer api.Viewer, want string) {
+	s.t.Helper()
+	values, problem := s.Latest(s.t.Context(), d, viewer)
 	var parts []string
 	for _, v := range values {
 		parts = append(parts, v.Topic+"="+v.Text)
 	}
-	return strings.Join(parts, " ") + problem
+	if got := strings.Join(parts, " ") + problem; got != want {
+		s.t.Errorf("got %q, want %q", got, want)
+	}
 }
 
+// Other clients use the device's topics in the same millisecond, and later.
 func TestLatest(t *testing.T) {
-	s := newSite(t, 0)
-	s.retained["kept"] = &record.Message{Topic: "kept", Payload: []byte("0")}
-	s.retained["a/b"] = &record.Message{Topic: "a/b", Payload: []byte("older"), Time: time.Now().Add(-time.Hour)}
-	for _, m := range []string{"a/b=1", "a/bc=2", "a/b=3", "a/b/c=4", "long=" + strings.Repeat("x", 2*latestBytes)} {
-		topic, payload, _ := strings.Cut(m, "=")
-		s.publish(topic, payload)
-	}
-	replayed := logtest.Record(time.Now().UnixMilli(), "a/b", "replayed")
-	replayed.Headers = []batch.RecordHeader{{Key: record.HeaderReplayed, Value: []byte("x")}}
-	s.logs[1].Append(replayed)
-	for _, test := range []struct {
-		viewer api.Viewer
-		want   string
-	}{
-		{nil, "a/bc=2 a/b=3 kept=0 long=" + strings.Repeat("x", latestBytes)},
-		{prefixViewer("a/bc"), "a/bc=2"},
-	} {
-		if got := s.latest(time.Time{}, test.viewer, "a/bc", "none", "a/b", "kept", "long"); got != test.want {
-			t.Errorf("viewer %v: got %q, want %q", test.viewer, got, test.want)
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 0)
+		d := &status.Device{Client: "press", Topics: []string{"unknown"}}
+		s.publish("unknown", "other")
+		s.publish("a/b", "before")
+		s.send(d, "a/b", "own")
+		s.publish("a/b", "after")
+		s.send(d, "long", strings.Repeat("x", 2*latestBytes))
+		s.send(d, "status", "online")
+		time.Sleep(time.Hour)
+		s.retained["a/b"] = &record.Message{Topic: "a/b", Payload: []byte("retained"), Time: time.Now()}
+		s.retained["status"] = &record.Message{Topic: "status", Payload: []byte("offline"), Time: time.Now(), Client: "press"}
+		s.checkLatest(d, nil, "a/b=own long="+strings.Repeat("x", latestBytes)+" status=offline")
+		s.checkLatest(d, prefixViewer("a/"), "a/b=own")
+		d.PublishedStale = true
+		s.checkLatest(d, prefixViewer("a/"), "a/b=own"+errStale.Error())
+	})
+}
+
+func TestLatestOutsideTheLog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 0)
+		d := &status.Device{Client: "press"}
+		s.send(d, "kept", "1")
+		s.send(d, "gone", "2")
+		s.retained["kept"] = &record.Message{Topic: "kept", Payload: []byte("1"), Time: time.Now()}
+		s.logs[0].DeleteBefore(2)
+		time.Sleep(time.Hour)
+		s.publish("gone", "2")
+		s.checkLatest(d, nil, "kept=1")
+
+		d = &status.Device{Client: "press"}
+		newSite(t, 0).send(d, "uncommitted", "3")
+		time.AfterFunc(time.Second, func() { s.logs[0].Append(logtest.Record(d.Fingerprints[0].Time.UnixMilli(), "uncommitted", "3")) })
+		s.checkLatest(d, nil, "uncommitted=3")
+	})
+}
+
+// The gateways of a site write to one log, each by its own clock.
+func TestLatestAmongSkewedClocks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 0)
+		d := &status.Device{Client: "press"}
+		s.send(d, "temp", "71")
+		for range 100 {
+			s.logs[0].Append(logtest.Record(time.Now().Add(-time.Second).UnixMilli(), "other", "1"))
 		}
+		s.checkLatest(d, nil, "temp=71")
+	})
+}
+
+// The device sent the same value every minute while the clock was three days behind, and the records were corrected since.
+func TestLatestAfterTheClockWasSet(t *testing.T) {
+	s := newSite(t, 0)
+	last := time.UnixMilli(1.7e12).UTC()
+	for ago := 200; ago >= 0; ago-- {
+		r := logtest.Record(last.Add(-time.Duration(ago)*time.Minute).UnixMilli(), "temp", "71")
+		r.Headers = []batch.RecordHeader{{Key: batch.HeaderClock, Value: batch.AppendClockMark(nil, "b007", 1)}}
+		s.logs[0].Append(r)
+	}
+	d := &status.Device{Topics: []string{"temp"}, Published: last,
+		Fingerprints: []status.Fingerprint{{Topic: "temp", Time: last.Add(-72 * time.Hour), Checksum: status.Checksum([]byte("71"))}}}
+	if values, problem := s.Latest(t.Context(), d, nil); len(values) != 1 || !values[0].Time.Equal(last) {
+		t.Errorf("got %+v and the problem %q, want the message of %s", values, problem, last)
 	}
 }
 
@@ -375,25 +433,21 @@ func (l slowLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, error) {
 	return l.Log.Read(offset, buf, maxBytes)
 }
 
-// The last message of a device that died long ago is behind more records than a search has time for.
+// The last message of a device lies between more records than a search has time for, all within seconds of it.
 func TestLatestInABusyLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 0)
 		s.c.Stored = func(context.Context, string) ([]*tail.Range, error) {
 			return []*tail.Range{{Log: slowLog{&s.logs[0]}, End: s.logs[0].HighWatermark()}}, nil
 		}
-		s.publish("temp", "71")
-		s.publish("status", "online")
-		published := time.Now()
-		time.Sleep(time.Hour)
-		s.publish("status", "offline")
-		s.retained["status"] = &record.Message{Topic: "status", Payload: []byte("offline"), Offset: 2}
+		d := &status.Device{Client: "press"}
 		s.publishMany(100_000, "other/%d", "1")
-		if got, want := s.latest(time.Time{}, nil, "temp"), ""; got != want {
-			t.Errorf("without the time of the last message: got %q, want the search to give up", got)
-		}
-		if got, want := s.latest(published, nil, "temp", "status"), "temp=71 status=offline"; got != want {
-			t.Errorf("got %q, want %q", got, want)
-		}
+		time.Sleep(time.Second)
+		s.send(d, "temp", "71")
+		s.publishMany(100_000, "other/%d", "1")
+		time.Sleep(time.Hour)
+		s.checkLatest(d, nil, "temp=71")
+		d.Fingerprints[0].Checksum++
+		s.checkLatest(d, nil, errSearchTime.Error())
 	})
 }

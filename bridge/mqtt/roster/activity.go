@@ -15,6 +15,9 @@ type Activity struct {
 
 	Topics     []string `json:"topics,omitempty"` // shared between copies of an entry, so never modified in place
 	MoreTopics bool     `json:"more_topics,omitempty"`
+	// Fingerprints has the last message on each of Topics, and is shared likewise. It is shorter if an earlier
+	// version wrote the entry.
+	Fingerprints []*fingerprint `json:"fingerprints,omitempty"`
 
 	LongestPause time.Duration `json:"longest_pause,omitempty"` // between two messages of one connection
 	Pauses       uint8         `json:"pauses,omitempty"`        // how many have been measured, up to minPauses
@@ -29,14 +32,21 @@ const (
 	keepDisplacedFor   = time.Minute // see Roster.displace
 )
 
-// Publish records a message. Calls for one connection must not be concurrent, which lets it skip the lock for
-// most messages of a busy client.
-func (r *Roster) Publish(e *Entry, topic []byte) {
+// Publish records a message, whose record gets the timestamp at. Calls for one connection must not be concurrent,
+// which lets it skip the lock for most messages of a busy client.
+func (r *Roster) Publish(e *Entry, topic, payload []byte, at time.Time) {
 	now := r.now()
 	isDue := !e.hasPublished || now-e.noted >= publishedPrecision
-	if !isDue && !e.changesTopics(topic) { // until its first message, inherit may change the topics
-		return
+	if isDue || e.changesTopics(topic) { // until its first message, inherit may change the topics
+		r.note(e, topic, now, isDue)
 	}
+	if i := e.ownIndex(topic); i >= 0 {
+		e.Fingerprints[i].set(at, payload)
+	}
+}
+
+// note is the part of Publish that needs the lock. isDue says that Published is no longer precise.
+func (r *Roster) note(e *Entry, topic []byte, now time.Duration, isDue bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	changesTopics := e.changesTopics(topic)
@@ -66,8 +76,12 @@ func (r *Roster) Publish(e *Entry, topic []byte) {
 
 // changesTopics reports whether a message changes Topics or MoreTopics.
 func (e *Entry) changesTopics(topic []byte) bool {
-	isKnown := slices.ContainsFunc(e.Topics[:e.ownTopics], func(t string) bool { return t == string(topic) })
-	return !isKnown && (e.fits(topic) || !e.MoreTopics)
+	return e.ownIndex(topic) < 0 && (e.fits(topic) || !e.MoreTopics)
+}
+
+// ownIndex returns the index of a topic that this connection has used, or -1.
+func (e *Entry) ownIndex(topic []byte) int {
+	return slices.IndexFunc(e.Topics[:e.ownTopics], func(t string) bool { return t == string(topic) })
 }
 
 func (e *Entry) fits(topic []byte) bool {
@@ -76,10 +90,17 @@ func (e *Entry) fits(topic []byte) bool {
 
 // addTopic lists a topic that is new to this connection. Those of earlier connections make room for it.
 func (e *Entry) addTopic(topic string) {
-	earlier := slices.DeleteFunc(slices.Clone(e.Topics[e.ownTopics:]), func(t string) bool { return t == topic })
-	all := slices.Concat(e.Topics[:e.ownTopics], []string{topic}, earlier)
-	e.Topics = all[:min(len(all), status.MaxDeviceTopics)]
-	e.MoreTopics = e.MoreTopics || len(all) > len(e.Topics)
+	topics := slices.Clone(e.Topics)
+	fingerprints := make([]*fingerprint, len(topics), len(topics)+1)
+	copy(fingerprints, e.Fingerprints)
+	if i := slices.Index(topics, topic); i >= 0 {
+		topics = slices.Delete(topics, i, i+1)
+		fingerprints = slices.Delete(fingerprints, i, i+1)
+	}
+	n := min(len(topics)+1, status.MaxDeviceTopics)
+	e.MoreTopics = e.MoreTopics || n == len(topics)
+	e.Topics = slices.Insert(topics, e.ownTopics, topic)[:n]
+	e.Fingerprints = slices.Insert(fingerprints, e.ownTopics, new(fingerprint))[:n]
 	e.ownTopics++
 }
 

@@ -160,7 +160,7 @@ func (r *Roster) device(e *Entry, at time.Time) status.Device {
 	wall := func(t time.Duration) time.Time { return at.Add(t - now).UTC() }
 	d := status.Device{Client: e.ID, User: e.User, Address: e.Address, Connected: e.Connected, Since: wall(e.Since),
 		Protocol: e.Protocol, KeepAliveSeconds: int(e.KeepAlive / time.Second), Topics: slices.Clone(e.Topics),
-		MoreTopics: e.MoreTopics, Silent: e.isSilent(now)}
+		MoreTopics: e.MoreTopics, Fingerprints: e.fingerprints(), Silent: e.isSilent(now)}
 	if e.Published != 0 {
 		d.Published = wall(e.Published)
 		d.PublishedStale = e.PublishedStale

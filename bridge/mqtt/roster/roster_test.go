@@ -10,7 +10,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/status"
+	"cistern/gossip/base/await"
 	"cistern/gossip/base/quota"
 )
 
@@ -81,7 +84,7 @@ func sensor(r *Roster, id string) *Entry { return publisher(r, id, id) }
 
 func publisher(r *Roster, id, topic string) *Entry {
 	e := subscriber(r, id)
-	r.Publish(e, []byte(topic))
+	r.Publish(e, []byte(topic), nil, time.Now())
 	return e
 }
 
@@ -461,16 +464,42 @@ func TestTopicsOfAClient(t *testing.T) {
 	r := New("a")
 	e := publisher(r, "press", strings.Repeat("x", maxTopicBytes+1))
 	for _, topic := range strings.Fields("a b a c d e f g h i") {
-		r.Publish(e, []byte(topic))
+		r.Publish(e, []byte(topic), nil, time.Now())
 	}
 	if got, want := strings.Join(r.Describe(e).Topics, " "), "a b c d e f g h"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	r.Disconnect(e, lost)
 	e = publisher(r, "press", "c")
-	r.Publish(e, []byte("new"))
+	r.Publish(e, []byte("new"), nil, time.Now())
 	if d, want := r.Describe(e), "c new a b d e f g"; strings.Join(d.Topics, " ") != want || !d.MoreTopics {
 		t.Errorf("after a reconnect: got %q and more: %t, want %q and more", d.Topics, d.MoreTopics, want)
+	}
+}
+
+// Each topic has the fingerprint of its last message, also after a reconnect and on another gateway.
+func TestFingerprints(t *testing.T) {
+	r := New("a")
+	at := time.UnixMilli(1.8e12).UTC()
+	for _, connection := range [][]string{{"a=1", "b=2", "c=3"}, {"b=4", "d=5", "b=6"}} {
+		e := r.Connect(Client{ID: "press", HasWill: true})
+		for _, message := range connection {
+			r.Publish(e, []byte(message[:1]), []byte(message[2:]), at)
+		}
+		r.Disconnect(e, lost)
+	}
+	var want []status.Fingerprint
+	for _, message := range []string{"b=6", "d=5", "a=1", "c=3"} {
+		want = append(want, status.Fingerprint{Topic: message[:1], Time: at, Checksum: status.Checksum([]byte(message[2:]))})
+	}
+	text, err := json.Marshal(r.Snapshot(Version{}))
+	await.NoError(t, err)
+	var s Snapshot
+	await.NoError(t, json.Unmarshal(text, &s))
+	other := New("b")
+	other.Merge("a", Version{}, s)
+	if diff := cmp.Diff(want, other.Offline()[0].Fingerprints); diff != "" {
+		t.Errorf("-want +got:\n%s", diff)
 	}
 }
 
@@ -479,7 +508,7 @@ func TestLastMessage(t *testing.T) {
 	send := func(s *site, e *Entry, pauses ...time.Duration) {
 		for _, pause := range pauses {
 			s.pass(pause)
-			s.a.Publish(e, []byte("press"))
+			s.a.Publish(e, []byte("press"), nil, time.Now())
 		}
 	}
 	wantSilent := func(s *site, e *Entry, after time.Duration, want bool) {

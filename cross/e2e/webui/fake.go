@@ -21,6 +21,7 @@ type plant struct {
 	paused   atomic.Bool
 	started  time.Time
 	endTail  func() error // if set, it ends each tail after the first record
+	pauseErr error // if set, pausing fails
 }
 
 const perSite = 3 // gateways per site
@@ -186,6 +187,7 @@ func (p *plant) Devices(_ context.Context, q api.DeviceQuery) *api.DeviceList {
 			d.KeepAliveSeconds = 60
 			d.Persistent = true
 			d.Topics = []string{fmt.Sprintf("bremen/line%d/press%d/temp", n/2+1, n+1)}
+			d.Fingerprints = p.fingerprints(n + 1)
 			d.Published = d.Seen
 			if name == "press-7" {
 				d.Published = now.Add(-2 * time.Hour)
@@ -240,6 +242,9 @@ func (p *plant) Tail(ctx context.Context, q api.TailQuery, emit func(*api.TailRe
 
 // PauseDrain handles api.PauseDrain.
 func (p *plant) PauseDrain(_ context.Context, o api.PauseRequest) (api.PauseResponse, error) {
+	if p.pauseErr != nil {
+		return api.PauseResponse{}, p.pauseErr
+	}
 	p.paused.Store(o.On)
 	return api.PauseResponse{Done: []string{"mqtt/0"}}, nil
 }
