@@ -45,7 +45,7 @@ func showSummary(b *strings.Builder, p colors, v *fleet.View, level verbosity) {
 	}
 	if len(v.Gateways) > 0 {
 		showPipeline(b, p, &v.Pipeline)
-		showOffline(b, v)
+		showAge(b, v)
 	}
 	gap := "\n"
 	for _, problem := range v.Problems {
@@ -90,11 +90,14 @@ func showPipeline(b *strings.Builder, p colors, w *fleet.Pipeline) {
 	}
 }
 
-// showOffline prints since when all gateways are offline, and which figures are only the last known ones.
-func showOffline(b *strings.Builder, v *fleet.View) {
+// showAge prints how old the reports are, since when all gateways are offline, and which figures are only the last known ones.
+func showAge(b *strings.Builder, v *fleet.View) {
 	text := v.Pipeline.LastKnown
+	if v.ReportedBy != "" { // gateways that are asked directly are current
+		text = v.Pipeline.Age + " " + text
+	}
 	if since := v.Total.OfflineSince; !since.IsZero() {
-		text = "Offline since " + timeOfDay(since, v.Time) + ". " + text
+		text = "Offline since " + timeOfDay(since, v.Time) + ". " + strings.TrimSpace(text)
 	}
 	if text != "" {
 		fmt.Fprintln(b, strings.Join(wrap(strings.TrimSpace(text), screenWidth), "\n"))
@@ -205,7 +208,7 @@ func showSites(b *strings.Builder, sites []fleet.Site, now time.Time) {
 	marked := false
 	for _, s := range sites[:min(len(sites), maxSites)] {
 		state := s.Summary.Text
-		if s.Summary.Healthy {
+		if s.Summary.Severity == "" {
 			state = "ok"
 		}
 		if !s.OfflineSince.IsZero() {
@@ -213,7 +216,7 @@ func showSites(b *strings.Builder, sites []fleet.Site, now time.Time) {
 		}
 		devices := human.Count(s.Devices)
 		backlog := s.Backlog.Count()
-		if s.LastKnown.Gateways > 0 {
+		if s.LastKnown.Gateways+s.Outdated > 0 {
 			marked = true
 			devices = human.Count(s.Devices+s.LastKnown.Devices) + lastKnownMark
 			backlog += lastKnownMark
@@ -290,7 +293,7 @@ func showGateways(b *strings.Builder, v *fleet.View, wide bool) {
 		if !g.OfflineSince.IsZero() {
 			row[1] += " since " + timeOfDay(g.OfflineSince, v.Time)
 		}
-		isLastKnown := g.State == fleet.Unresponsive
+		isLastKnown := g.State == fleet.Unresponsive || g.Outdated
 		mayBeRunning := g.State == fleet.Alive || isLastKnown
 		for _, c := range columns {
 			cell := ""
@@ -305,7 +308,7 @@ func showGateways(b *strings.Builder, v *fleet.View, wide bool) {
 		t.row(row...)
 	}
 	t.write(b)
-	if v.Total.LastKnown.Gateways > 0 {
+	if v.Total.LastKnown.Gateways+v.Total.Outdated > 0 {
 		writeLine(b, "%s last known value", lastKnownMark)
 	}
 }

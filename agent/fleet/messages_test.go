@@ -454,6 +454,7 @@ func TestMessages(t *testing.T) {
 	}
 	writeTransitions(&b)
 	writeFleets(&b)
+	writeAges(&b)
 	docgen.Compare(t, "testdata/messages.txt", "The examples are in messages_test.go.", b.String())
 
 	verb := regexp.MustCompile(`%(\\\.\d)?[a-z%]`)

@@ -21,6 +21,9 @@ type Pipeline struct {
 	// Buffer is the most urgent forecast of the gateways, such as "could buffer about 14 months"; "" if none
 	// has a time.
 	Buffer string `json:"buffer,omitempty"`
+	// Age says how old the reports of the live gateways are; "" if there are none. A gateway's own view is current, and
+	// need not show it.
+	Age string `json:"age,omitempty"`
 	// LastKnown explains how the stages count gateways that are not reporting; "" if there are none.
 	LastKnown string `json:"last_known,omitempty"`
 }

@@ -120,8 +120,8 @@ func (r *Reader) Follow(ctx context.Context) {
 	}
 }
 
-// View returns the state of the gateways in a site, or in all sites if site is "", as of the last time the
-// topic was read.
+// View returns the state of the gateways in a site, or in all sites if site is "". Their states are as of the last
+// time the topic was read, because a gateway is not to blame if its reports can't be. All ages run until now.
 func (r *Reader) View(_ context.Context, site string) View {
 	r.mu.Lock()
 	read := r.read
@@ -134,6 +134,7 @@ func (r *Reader) View(_ context.Context, site string) View {
 		read = time.Now()
 	}
 	now := r.clock.at(read)
+	lag := time.Since(read)
 	r.mu.Unlock()
 
 	if err == nil && r.client.ReadsThrottled() {
@@ -155,6 +156,8 @@ func (r *Reader) View(_ context.Context, site string) View {
 	if site == "" && !measured && noneAlive {
 		v = r.fleet.View(now, site, append(more, allUnresponsive(now))...)
 	}
+	v.advance(lag)
+	v.markAges(isBehind)
 	v.AdaptCommands(Shell{})
 	v.ReportedBy = "any client that may write to " + r.topic + "; reports are not signed"
 	return v
@@ -162,7 +165,16 @@ func (r *Reader) View(_ context.Context, site string) View {
 
 // History returns the last 24 hours for a site, or for all sites if site is "".
 func (r *Reader) History(site string) History {
-	return r.fleet.History(r.now(), site)
+	r.mu.Lock()
+	read := r.read
+	now, known := r.clock.at(time.Now()), r.clock.at(read)
+	r.mu.Unlock()
+	if read.IsZero() || time.Since(read) <= retryTimeout {
+		return r.fleet.History(now, site)
+	}
+	h := r.fleet.History(known, site)
+	h.add(sample{end: now.UnixMilli()}) // nothing is known since
+	return h
 }
 
 // poll reads every partition to its end.

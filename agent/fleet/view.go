@@ -48,6 +48,9 @@ type Sums struct {
 	Rates          api.Rates   `json:"rates"`                     // of live gateways
 	EmptySeconds   float64     `json:"empty_seconds"`             // time to drain the backlog at the current rate; -1 if unknown
 
+	AgeSeconds float64 `json:"age_seconds,omitempty"` // of the oldest report of a live gateway, in whole seconds
+	Outdated   int     `json:"outdated,omitempty"` // number of live gateways with Gateway.Outdated
+
 	LastKnown    LastKnown `json:"last_known,omitzero"`
 	OfflineSince time.Time `json:"offline_since,omitzero"` // arrival of the last report; zero if any gateway is alive
 }
@@ -88,6 +91,7 @@ type Gateway struct {
 	Severity     api.Severity `json:"severity,omitempty"`     // of its own worst problem; "" if it has none, or only notes
 	StateText    string       `json:"state_text"`             // for display: ok, down, stopped, offline, unknown, warning or error
 	SeenSeconds  float64      `json:"seen_seconds"`           // since it was last seen; -1 if it never was
+	Outdated     bool         `json:"outdated,omitempty"`     // it counts as alive, but its next report is overdue or can't be read
 	OfflineSince time.Time    `json:"offline_since,omitzero"` // arrival of its last report upstream; zero unless it is Unresponsive
 	EmptySeconds float64      `json:"empty_seconds"`          // as in Sums
 	Buffer       Buffer       `json:"buffer"`
@@ -139,6 +143,7 @@ func NewView(now time.Time, site string, gateways []Gateway, more ...Problem) Vi
 	if len(v.Sites) > 1 && !unread {
 		v.countAffectedSites()
 	}
+	v.markAges(false)
 	if gateways == nil {
 		v.Gateways = []Gateway{}
 	}

@@ -526,6 +526,11 @@ components:
           type: string
         connected:
           type: boolean
+        fingerprints:
+          description: '`fingerprints` identify its last message on each of `topics`. They are set only if the device''s details were requested.'
+          items:
+            $ref: '#/components/schemas/status.Fingerprint'
+          type: array
         gateway:
           description: where it is connected or rejected; set only in a site-wide list
           type: string
@@ -541,7 +546,7 @@ components:
           description: of an offline device
           type: string
         latest:
-          description: '`latest` has the latest message on each of `topics`, whoever published it. It is set only if values were requested. It lacks a topic if a short search has found no message, or if the client may not read it.'
+          description: '`latest` has the device''s own last message on each of `topics`. It is set only if values were requested. It lacks a topic if that message was not stored or has expired, or if the client may not read it.'
           items:
             $ref: '#/components/schemas/TopicValue'
           type: array
@@ -3116,6 +3121,9 @@ components:
           description: arrival of its last report upstream; zero unless it is `"unresponsive"`
           format: date-time
           type: string
+        outdated:
+          description: it counts as alive, but its next report is overdue or can't be read
+          type: boolean
         report:
           allOf:
             - $ref: '#/components/schemas/Report'
@@ -3215,6 +3223,9 @@ components:
     fleet.Pipeline:
       description: Pipeline describes, for display, the path of messages from the devices to the upstream.
       properties:
+        age:
+          description: '`age` says how old the reports of the live gateways are; "" if there are none. A gateway''s own view is current, and need not show it.'
+          type: string
         buffer:
           description: '`buffer` is the most urgent forecast of the gateways, such as "could buffer about 14 months"; "" if none has a time.'
           type: string
@@ -3288,6 +3299,9 @@ components:
     fleet.Site:
       description: Site is the state of one site.
       properties:
+        age_seconds:
+          description: of the oldest report of a live gateway, in whole seconds
+          type: number
         alive:
           format: int64
           type: integer
@@ -3333,6 +3347,10 @@ components:
           description: arrival of the last report; zero if any gateway is alive
           format: date-time
           type: string
+        outdated:
+          description: number of live gateways with Gateway.Outdated
+          format: int64
+          type: integer
         rates:
           allOf:
             - $ref: '#/components/schemas/Rates'
@@ -3376,6 +3394,9 @@ components:
     fleet.Sums:
       description: Sums are totals over several gateways. A dead gateway's records are not counted, because other gateways lead its partitions.
       properties:
+        age_seconds:
+          description: of the oldest report of a live gateway, in whole seconds
+          type: number
         alive:
           format: int64
           type: integer
@@ -3403,6 +3424,10 @@ components:
           description: arrival of the last report; zero if any gateway is alive
           format: date-time
           type: string
+        outdated:
+          description: number of live gateways with Gateway.Outdated
+          format: int64
+          type: integer
         rates:
           allOf:
             - $ref: '#/components/schemas/Rates'
@@ -4113,6 +4138,24 @@ components:
       required:
         - name
         - detail
+      type: object
+    status.Fingerprint:
+      description: Fingerprint identifies a client's message in the logs, whose records do not name their publisher.
+      properties:
+        checksum:
+          description: of the payload
+          format: int64
+          type: integer
+        time:
+          description: the record's timestamp
+          format: date-time
+          type: string
+        topic:
+          type: string
+      required:
+        - topic
+        - time
+        - checksum
       type: object
     status.FlowStatus:
       description: FlowStatus is the state of a flow.
