@@ -1,10 +1,14 @@
 package main
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
+	mqtt "github.com/eclipse/paho.mqtt.golang"
+
+	"cistern/cross/internal/rig/rigtest"
 )
 
 // TestDeviceDetails opens a dead device with the keyboard, and others by their links.
@@ -42,5 +46,30 @@ func TestDeviceDetails(t *testing.T) {
 	b.await(`document.querySelector(".messages li")?.checkVisibility() && !` + dialog + ".open")
 	eval[int](b, `location.hash = "device=nothing", 0`)
 	b.awaitText("#device", "No such device")
+	b.check()
+}
+
+// A dead device's dialog has its own last messages, whatever others have published since.
+func TestValuesOfADeadDevice(t *testing.T) {
+	s, other := startOpenSite(t)
+	boiler, err := connect(t, s.Gateway, "boiler", "")
+	rigtest.Must(t, err)
+	publish(t, boiler, "boiler/temp", false, "70", "71")
+	publish(t, boiler, "plant/alarm", true, "own")
+	publish(t, other, "plant/alarm", true, "foreign")
+	boiler.Disconnect(0)
+	var last mqtt.Token
+	for i := range 60_000 {
+		if last = other.Publish(fmt.Sprint("other/", i%50), 1, false, "1"); i%1000 == 999 {
+			last.Wait()
+		}
+	}
+	rigtest.Must(t, last.Error())
+
+	b := openURL(t, "http://"+s.Gateway.WebAddress+"/#device=boiler")
+	b.awaitText("#device [data-field=topics]", "plant/alarm")
+	if got := eval[string](b, `[...document.querySelectorAll("#device [data-field=value]")].map(e => e.innerText).join()`); got != "71,own" {
+		t.Errorf("got the values %q, want 71,own; the dialog has\n%s", got, b.text("#device"))
+	}
 	b.check()
 }

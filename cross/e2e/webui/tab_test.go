@@ -77,7 +77,7 @@ func openURL(t *testing.T, url string) *tab {
 	call(b, log.Enable, cdp.Empty{})
 	b.show("light", 1280, 900)
 	b.do(chromedp.Navigate(url))
-	b.await(`document.querySelector("#pipeline").checkVisibility()`)
+	b.await(`!document.querySelector("#pipeline").hidden`)
 	return b
 }
 
@@ -162,4 +162,23 @@ func (tb *tab) await(expression string) time.Duration {
 func (tb *tab) awaitText(selector, text string) time.Duration {
 	tb.t.Helper()
 	return tb.await(fmt.Sprintf("document.querySelector(%q)?.innerText.includes(%q)", selector, text))
+}
+
+// text returns the text of the first element matching selector.
+func (tb *tab) text(selector string) string {
+	tb.t.Helper()
+	return eval[string](tb, fmt.Sprintf("document.querySelector(%q).innerText", selector))
+}
+
+// awaitUpdate waits until the page has shown another response.
+func (tb *tab) awaitUpdate() {
+	tb.t.Helper()
+	tb.await(fmt.Sprintf(`document.querySelector("#connection").innerText !== %q`, tb.text("#connection")))
+}
+
+// reload loads the page's address anew.
+func (tb *tab) reload() {
+	tb.t.Helper()
+	tb.do(chromedp.Reload())
+	tb.await(`!document.querySelector("#pipeline").hidden`)
 }

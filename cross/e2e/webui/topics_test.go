@@ -67,6 +67,18 @@ func startGateway(t *testing.T) (g *rig.Gateway, passwords string) {
 	return s.Gateway, passwords
 }
 
+// startOpenSite starts a standalone gateway that needs no login, and connects a device.
+func startOpenSite(t *testing.T) (*rig.Site, mqtt.Client) {
+	programs, err := binaries()
+	rigtest.Must(t, err)
+	s, err := rig.StartSite(t.Context(), programs, "", "[[mqtt.listener]]\naddress = '127.0.0.1:0'\n")
+	rigtest.Must(t, err)
+	t.Cleanup(s.Close)
+	device, err := connect(t, s.Gateway, "press", "")
+	rigtest.Must(t, err)
+	return s, device
+}
+
 func publish(t *testing.T, device mqtt.Client, topic string, retain bool, payloads ...string) {
 	t.Helper()
 	for _, payload := range payloads {
@@ -139,13 +151,7 @@ func TestTopics(t *testing.T) {
 
 // Messages are marked during an outage. An open page clears the marks afterward, even if it has an end time.
 func TestWaitingMessages(t *testing.T) {
-	programs, err := binaries()
-	rigtest.Must(t, err)
-	s, err := rig.StartSite(t.Context(), programs, "", "[[mqtt.listener]]\naddress = '127.0.0.1:0'\n")
-	rigtest.Must(t, err)
-	t.Cleanup(s.Close)
-	device, err := connect(t, s.Gateway, "", "")
-	rigtest.Must(t, err)
+	s, device := startOpenSite(t)
 	const marks = `[...document.querySelectorAll(".messages .badge")].map(e => e.checkVisibility()).join()`
 
 	publish(t, device, "plant/temp", false, "20")

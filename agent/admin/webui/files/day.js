@@ -1,5 +1,7 @@
 // The traffic of up to a day, and the current backlog.
 
+import {choice, choose} from './address.js'
+import {markCurrent} from './age.js'
 import {fill, list} from './dom.js'
 import {get, repeat} from './server.js'
 import * as human from './human.js'
@@ -14,15 +16,9 @@ const ranges = document.querySelectorAll('#ranges button')
 let latest  // the fleet.View that is shown
 let history // the fleet.History of its site
 let update  // asks for that at once
-let range   // seconds that the plot shows; undefined to fit the history
 
-for (const button of ranges) {
-  button.addEventListener('click', () => {
-    range = Number(button.value) || undefined
-    for (const other of ranges) other.ariaPressed = other === button
-    draw()
-  })
-}
+for (const button of ranges) button.addEventListener('click', () => choose({traffic: button.value}))
+addEventListener('hashchange', () => latest && draw())
 
 export function showDay(view) {
   const isOther = latest?.site !== view.site
@@ -37,7 +33,7 @@ export function showDay(view) {
 
   const streams = view.site ? view.sites.flatMap(s => s.streams).filter(s => s.backlog.oldest_seconds >= minBacklogAge) : []
   list(section.querySelector('tbody'), streams, s => s.name, 'stream-row', (row, {name, backlog}) => fill(row, {
-    name, records: human.backlog(backlog) + (view.total.last_known ? ' (last known)' : ''), bytes: (backlog.at_most ? '≤ ' : '') + human.bytes(backlog.bytes),
+    name, records: human.backlog(backlog) + (view.total.last_known || view.total.outdated ? ' (last known)' : ''), bytes: (backlog.at_most ? '≤ ' : '') + human.bytes(backlog.bytes),
     oldest: human.seconds(backlog.oldest_seconds),
   }))
 }
@@ -46,13 +42,18 @@ async function getHistory() {
   const site = latest.site
   try {
     const response = await get('fleet/history', {site})
-    if (site === latest.site) history = response
+    if (site !== latest.site) return
+    history = response
+    markCurrent(section, historyInterval)
     draw()
   } catch {
-    // the header already shows that the server does not respond
+    // the section shows its age
   }
 }
 
+// draw plots the range in the page's address, or else all of the history.
 function draw() {
-  plot(section.querySelector('figure'), history, range, latest.total.backlog)
+  const chosen = [...ranges].find(button => button.value === choice('traffic'))?.value ?? ''
+  for (const button of ranges) button.ariaPressed = button.value === chosen
+  plot(section.querySelector('figure'), history, Number(chosen), latest.total.backlog, latest.gateway ? 'now' : 'last report')
 }

@@ -1,9 +1,13 @@
 // The details of one device, in a dialog. The page's address names the device, so it can be linked to.
 
-import {choice, field, fill, link, list, setText, showText} from './dom.js'
+import {choice, choose, setLink, topicChoice} from './address.js'
+import {markCurrent} from './age.js'
+import {field, fill, list, setText, showText} from './dom.js'
 import {get, repeat} from './server.js'
 import * as human from './human.js'
 import {preview} from './payload.js'
+
+const interval = 3000 // milliseconds
 
 const dialog = document.getElementById('device')
 const details = dialog.querySelector(':scope > div')
@@ -11,35 +15,25 @@ const status = field(dialog, 'status')
 
 let update // asks at once
 
-// deviceLink returns the address of a device's details, or without a device that of the page behind them.
-export function deviceLink(d) {
-  const choices = new URLSearchParams(location.hash.slice(1))
-  choices.delete('device')
-  choices.delete('user')
-  if (d) choices.set('device', d.client)
-  if (d?.user) choices.set('user', d.user)
-  return link(choices)
-}
-
 // showDevice shows the device that the page's address names, now and whenever the address changes.
 export function showDevice() {
   if (update) return
-  update = repeat(3000, load)
-  addEventListener('hashchange', choose)
-  choose()
+  update = repeat(interval, load)
+  addEventListener('hashchange', showChoice)
+  showChoice()
 }
 
-function choose() {
+function showChoice() {
   if (!choice('device')) return dialog.close()
   setText(document.getElementById('device-title'), choice('device'))
   showText(status, 'Loading…')
   details.hidden = true
+  markCurrent(dialog, Infinity)
   if (!dialog.open) dialog.showModal()
   update()
 }
 
-// Assigning an empty location.hash would scroll to the top.
-dialog.addEventListener('close', () => choice('device') && !dialog.open && history.pushState(null, '', deviceLink()))
+dialog.addEventListener('close', () => choice('device') && !dialog.open && choose({device: '', user: ''}))
 dialog.addEventListener('click', ({target, clientX: x, clientY: y}) => {
   const box = dialog.getBoundingClientRect()
   const isOutside = x < box.left || x > box.right || y < box.top || y > box.bottom
@@ -58,6 +52,7 @@ async function load() {
     details.hidden = !device
     showText(status, !device && (unreachable ? `It may be connected to ${unreachable.join(' or ')}, which does not respond.` : 'No such device is connected, offline or rejected.'))
     if (device) show(device, time)
+    markCurrent(dialog, interval)
   } catch (error) {
     if (address !== location.hash) return
     details.hidden = true
@@ -67,7 +62,7 @@ async function load() {
 
 function show(d, now) {
   const session = d.session?.unknown ? undefined : d.session
-  const when = time => `${moment(time, now)} (${age(time, now)} ago)`
+  const when = time => `${moment(time, now)} (${human.between(time, now)} ago)`
   showState(details, d, now)
   if (d.connected) setText(field(details, 'state'), `${d.silent ? 'silent, but ' : ''}connected since ${when(d.since)}`)
   fill(details, {
@@ -96,8 +91,8 @@ function showTopics(d, now) {
   field(details, 'topics').toggleAttribute('data-unknown', !d.topics && !d.more_topics)
   list(field(details, 'topics'), d.topics ?? [], topic => topic, 'device-topic', (item, topic) => {
     const latest = d.latest?.find(v => v.topic === topic)
-    field(item, 'topic').href = link({tab: 'topics', topic})
-    fill(item, {topic, age: latest ? `${age(latest.time, now)} ago` : 'no value found'})
+    setLink(field(item, 'topic'), topicChoice(topic))
+    fill(item, {topic, age: latest ? human.timeOf(latest, `${human.between(latest.time, now)} ago`) : 'no value found'})
     showText(field(item, 'value'), latest && preview(latest))
   })
   showText(field(details, 'topicsNote'), [
@@ -123,11 +118,6 @@ export function showState(root, d, now) {
   }
   field(root, 'state').dataset.severity = d.rejected || d.silent || d.absence === 'unexpected' ? 'warning' : isOffline ? 'info' : ''
   fill(root, {state, reason})
-}
-
-// age returns how long before now a time was. Both are by the gateway's clock, which may be wrong.
-export function age(time, now) {
-  return human.seconds(Math.max(0, Date.parse(now) - Date.parse(time)) / 1000)
 }
 
 // moment returns a time of the gateway by the browser's clock, with its date unless that is today.

@@ -1,10 +1,13 @@
 // The search for a device, over all gateways of the site.
 
+import {setLink} from './address.js'
+import {markCurrent} from './age.js'
 import {field, fill, list, setText, showText} from './dom.js'
 import {get, repeat} from './server.js'
 import * as human from './human.js'
-import {age, deviceLink, showDevice, showState} from './device.js'
+import {showDevice, showState} from './device.js'
 
+const interval = 5000     // milliseconds
 const rowsMax = 5         // devices that are shown at first
 const problemRowsMax = 20 // or this many, if they have problems
 
@@ -23,7 +26,7 @@ more.addEventListener('click', () => {
 
 export function showDevices() {
   section.hidden = false
-  update ??= repeat(5000, search)
+  update ??= repeat(interval, search)
   showDevice()
 }
 
@@ -42,17 +45,18 @@ function show({time, devices, total, unreachable}, wanted) {
   const shown = showsAll ? devices : devices.slice(0, Math.max(rowsMax, Math.min(problems, problemRowsMax)))
   list(section.querySelector('tbody'), shown, d => JSON.stringify([d.client, d.user, d.gateway, d.rejected && d.address]), 'device-row', (row, d) => {
     showState(row, d, time)
-    if (d.client) field(row, 'client').href = deviceLink(d)
+    if (d.client) setLink(field(row, 'client'), {device: d.client, user: d.user})
     fill(row, {
       client: d.client || '(no client id)',
       gateway: d.gateway ?? d.last_gateway ?? '-',
       user: d.user ?? '-',
       address: d.address ?? '-',
-      published: d.published ? `${d.published_stale ? '≤ ' : ''}${age(d.published, time)} ago` : d.connected && !d.messages ? 'never' : '-',
+      published: d.published ? `${d.published_stale ? '≤ ' : ''}${human.between(d.published, time)} ago` : d.connected && !d.messages ? 'never' : '-',
       rate: d.connected ? human.rate(d.rate) : '-',
       qos: d.qos?.join(', ') ?? '-',
     })
   })
+  markCurrent(section, interval)
   setText(field(section, 'count'), human.count(total))
   showText(more, devices.length > shown.length && `Show ${total > devices.length ? 'the first' : 'all'} ${human.count(devices.length)}`)
   showText(field(section, 'note'), [

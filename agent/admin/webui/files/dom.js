@@ -40,16 +40,6 @@ export function showText(element, text) {
   element.hidden = !text
 }
 
-// link returns the address of this page with a choice, such as {site: 'plant-7'}.
-export function link(choices) {
-  return `#${new URLSearchParams(choices)}`
-}
-
-// choice returns a value of the page's address, or null.
-export function choice(name) {
-  return new URLSearchParams(location.hash.slice(1)).get(name)
-}
-
 // make returns a new copy of the element in a template.
 export function make(template) {
   return document.getElementById(template).content.firstElementChild.cloneNode(true)

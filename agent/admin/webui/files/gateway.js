@@ -1,26 +1,35 @@
 // The details of one gateway and its partitions.
 
-import {choice, field, fill, link, list, options, setText, showText} from './dom.js'
+import {choice, choose} from './address.js'
+import {markCurrent} from './age.js'
+import {field, fill, list, options, setText, showText} from './dom.js'
 import {get, repeat} from './server.js'
 import * as human from './human.js'
 
-const section = document.getElementById('gateway')
+const interval = 2000 // milliseconds
 const tables = 'cistern.table.' // begins the streams with the site's tables, which have no messages of devices
+
+const section = document.getElementById('gateway')
 const select = section.querySelector('select')
 const title = document.getElementById('gateway-title')
 
 let home    // the gateway that serves the page
+let now     // by its clock
+let asked   // the gateway in the page's address
 let update  // runs at once after a choice
 
 // showGateway shows the chosen gateway of the site, or else the one that serves the page.
 export function showGateway(view) {
-  options(select, view.gateways.map(g => g.name))
-  select.hidden = view.gateways.length < 2
-  if (home === view.gateway) return // a virtual IP moves to another gateway
+  const hasMoved = home !== view.gateway // a virtual IP moves to another gateway
   home = view.gateway
+  now = view.time
+  options(select, view.gateways.map(g => g.name))
+  if (select.value !== chosen()) select.value = chosen()
+  select.hidden = view.gateways.length < 2
+  if (!hasMoved) return
   section.hidden = false
-  choose()
-  update ??= repeat(2000, showStatus)
+  showChoice()
+  update ??= repeat(interval, showStatus)
 }
 
 // chosen returns the name of the gateway whose details are shown. It is in the page's address.
@@ -28,20 +37,21 @@ function chosen() {
   return choice('gateway') ?? home
 }
 
-function choose() {
+function showChoice() {
+  asked = choice('gateway')
   select.value = chosen()
   setText(title, chosen())
   section.dataset.state = 'loading'
-  section.open ||= Boolean(choice('gateway'))
+  section.open ||= Boolean(asked)
 }
 
-select.addEventListener('change', () => location.hash = link({gateway: select.value}))
+select.addEventListener('change', () => choose({gateway: select.value}))
 
 addEventListener('hashchange', () => {
-  if (!home) return
-  choose()
+  if (!home || asked === choice('gateway')) return
+  showChoice()
   update()
-  if (document.activeElement === select || !choice('gateway')) return
+  if (document.activeElement === select || !asked) return
   section.scrollIntoView()
   title.focus({preventScroll: true})
 })
@@ -53,6 +63,7 @@ async function showStatus() {
     const status = await get('status', {gateway: name})
     if (name !== chosen()) return
     show(status)
+    markCurrent(section, interval)
     section.dataset.state = 'shown'
   } catch (error) {
     if (name !== chosen()) return
@@ -66,7 +77,7 @@ function show(d) {
   const {gateway, storage, uplink, process} = d
   const bill = uplink.bytes_per_month ? `; ${human.bytes(uplink.bytes_per_month)} a month at this rate` : ''
   fill(section, {
-    uplink: uplink.since ? `${uplink.state} for ${human.since(uplink.since)}${bill}` : uplink.state,
+    uplink: uplink.since ? `${uplink.state} for ${human.between(uplink.since, now)}${bill}` : uplink.state,
     backlog: storage.capacity_bytes ? `${human.bytes(storage.backlog_bytes)} of ${human.bytes(storage.capacity_bytes)}` : '-',
     disk: `${human.bytes(storage.used_bytes)} of ${human.bytes(storage.max_bytes)}`,
     memory: human.bytes(process.rss_bytes) + (process.anonymous_bytes ? ` (${human.bytes(process.anonymous_bytes)} anonymous)` : ''),

@@ -44,9 +44,9 @@ export function version(text) {
   return text.split(/[ -]|\.g/)[0]
 }
 
-// since returns the time that has passed since an RFC 3339 time, or "" without one.
-export function since(time) {
-  return time ? seconds(Math.max(0, (Date.now() - Date.parse(time)) / 1000)) : ''
+// between returns the time from one RFC 3339 time to a later one. Both must be by the same clock: a gateway's may be wrong.
+export function between(from, to) {
+  return seconds(Math.max(0, Date.parse(to) - Date.parse(from)) / 1000)
 }
 
 // clock returns the time of a Date or of milliseconds since 1970: 14:07:09, or 14:07.
@@ -63,6 +63,16 @@ export function rate(perSecond) {
 export function moment(time) {
   const t = new Date(time)
   return t.toDateString() === new Date().toDateString() ? clock(t) : `${date(t)} ${clock(t)}`
+}
+
+// instant is moment with milliseconds: 14:07:09.250.
+export function instant(time) {
+  return `${moment(time)}.${String(new Date(time).getMilliseconds()).padStart(3, '0')}`
+}
+
+// timeOf returns the text for the time or the age of a message, with a mark if its gateway's clock was not set.
+export function timeOf({time_uncertain}, text) {
+  return time_uncertain ? `${text} (clock not set)` : text
 }
 
 // date returns the local date of a Date: 2026-03-01.

@@ -16,10 +16,12 @@ let chart
 let from, to    // the time range, in Unix seconds
 let unreported  // for each point, whether some or all gateways were not reporting
 let current     // the api.Backlog of now; the last point is older, and does not say if it is only a bound
+let present     // what the caption calls the last point
 
 // plot draws the last seconds of a fleet.History, or all of it without seconds. history is undefined while it is loading.
-export function plot(figure, history, seconds, backlog) {
+export function plot(figure, history, seconds, backlog, lastLabel) {
   current = backlog
+  present = lastLabel
   const {times = [], records = [], in: received = [], out: sent = [], partial = []} = history ?? {}
   to = times.at(-1) ?? Date.now() / 1000
   from = seconds ? to - seconds : Math.min(times[0] ?? to, to - minRange)
@@ -67,7 +69,7 @@ function caption(figure) {
   const isKnown = backlog[i] !== null, isPartial = isKnown && unreported[i]
   const text = (name, value) => `${name} ${isKnown ? value : 'unknown'}`
   fill(figure, {
-    time: i < last ? human.clock(times[i] * 1000, times[i] % 60 !== 0) : 'now',
+    time: i < last ? human.clock(times[i] * 1000, times[i] % 60 !== 0) : isKnown ? present : 'now',
     in: text('in', `${human.rate(received[i])} msg/s`),
     out: text('out', `${human.rate(sent[i])} msg/s`),
     backlog: text('backlog', `${i < last ? human.count(backlog[i]) : human.backlog(current)} msg`),

@@ -43,8 +43,18 @@ async function request(path, options) {
   throw new Rejected(response.status, text)
 }
 
-// A request takes at most this part of the time, so that a slow connection is not kept busy.
+// A request takes at most this part of the time, so that a slow connection is not kept busy. But the next one is put off by no
+// more than maxDelay, since the page knows nothing new until then.
 const busyShare = 1 / 4
+const maxDelay = 2000 // milliseconds
+
+// patience is how many milliseconds a response may take before it counts as missing.
+export const patience = 3000
+
+// maxAge returns how old the last response of a repeated task gets while the server responds in time.
+export function maxAge(interval) {
+  return interval + maxDelay + patience
+}
 
 // repeat runs a task now and again, the next time interval milliseconds after its end. A hidden page waits for hiddenInterval,
 // or until it is shown. The returned function runs the task at once.
@@ -58,7 +68,8 @@ export function repeat(interval, task, hiddenInterval) {
     const began = performance.now()
     await task()
     isRunning = false
-    const pause = Math.max(document.hidden && hiddenInterval || interval, (performance.now() - began) / busyShare)
+    const usual = document.hidden && hiddenInterval || interval
+    const pause = Math.min(Math.max(usual, (performance.now() - began) / busyShare), usual + maxDelay)
     timer = setTimeout(run, isDue ? 0 : pause)
   }
   document.addEventListener('visibilitychange', run)

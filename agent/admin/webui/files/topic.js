@@ -1,180 +1,168 @@
-// The stored messages of one topic: a list, and a plot of a numeric field. The server pages backward through the logs, and then
-// sends what is new.
+// The stored messages of one topic: a list, and a plot of a numeric field.
 
+import {choice, choose, setLink, topicChoice} from './address.js'
+import {markCurrent} from './age.js'
 import {field, fill, list, options, setText, showText} from './dom.js'
-import {get, Rejected} from './server.js'
+import {Rejected} from './server.js'
 import {showDownload} from './download.js'
 import * as human from './human.js'
-import {format, numbers, preview} from './payload.js'
-import {Series} from './series.js'
+import {Messages, newestFirst} from './messages.js'
+import {format, preview} from './payload.js'
+import {chosenRange, iso, isSelection, select, showRange, wider} from './range.js'
 import {plotValues} from './values.js'
 
-const pollInterval = 1000   // milliseconds
+const pollInterval = 1000 // milliseconds
 const retryInterval = 5000
-const maxMessages = 1000    // that are kept for the list; the plot covers all
-const maxCharacters = 4e6   // in those messages
 const firstRows = 10, moreRows = 100
 const notMeasurements = /^(t|ts|time|timestamp|seq|n|id)$/i // fields that are not plotted first
 
 const section = document.getElementById('topic')
-const form = section.querySelector('form')
 const fieldChoice = section.querySelector('figure select')
 const more = section.querySelector('.more')
 
-let topic = null // that is shown
-let query        // the state of the running query; replacing it stops the previous one
+let asked      // the topic and the range in the page's address, as text
+let running    // the Messages that are being read; replacing them stops that
+let shown      // the Messages on the page: the same, or during a retry the previous ones
+let isLoading  // the first read of those is not finished
+let listed     // the messages in the list
+let rows       // how many it may have
+let firstField // of the topic; it is plotted unless the address names another
 
-// showTopic shows a topic, or none for null.
-export function showTopic(name) {
-  if (name === topic) return
-  topic = name
+// showTopic shows a topic, or none for null, with the range and the field in the page's address.
+export function showTopic(topic) {
   section.hidden = topic === null
   document.getElementById('no-topic').hidden = topic !== null
   document.body.classList.toggle('has-topic', topic !== null)
-  query = undefined
-  if (topic === null) return
-  setText(field(section, 'name'), topic)
+  if (topic === null) return void (asked = running = shown = undefined)
+  const range = chosenRange(), key = JSON.stringify([topic, range])
+  if (key === asked) return draw()
+  asked = key
+  if (topic !== shown?.topic) {
+    firstField = undefined
+    setText(field(section, 'name'), topic)
+    if (section.getBoundingClientRect().top < 0) section.scrollIntoView()
+  }
   showText(field(section, 'downloadError'))
-  options(fieldChoice, [])
-  form.reset()
-  if (section.getBoundingClientRect().top < 0) section.scrollIntoView()
-  start({widens: true})
+  start(topic, range)
 }
 
-form.addEventListener('change', () => start())
-form.addEventListener('submit', event => event.preventDefault())
-form.live.addEventListener('click', () => {
-  form.until.value = ''
-  if (form.range.value === '') form.reset() // the range was a selection in the plot
-  start()
-})
-fieldChoice.addEventListener('change', draw)
+setLink(section.querySelector('.back'), topicChoice())
+fieldChoice.addEventListener('change', () => choose({field: fieldChoice.value}))
 more.addEventListener('click', () => {
-  query.rows += moreRows
+  rows += moreRows
   draw()
 })
 
-// zoom shows the messages between two times, which the user has selected in the plot.
-function zoom(since, until) {
-  const end = new Date(Math.ceil(until / 1000) * 1000)
-  form.until.value = `${human.date(end)}T${human.clock(end)}`
-  for (const radio of form.range) radio.checked = false
-  start({seconds: Math.ceil((end - since) / 1000)})
+function start(topic, range) {
+  shown = new Messages(topic, range)
+  isLoading = true
+  listed = []
+  rows = firstRows
+  showRange(range)
+  markCurrent(section, Infinity)
+  draw()
+  follow(shown)
 }
 
-// start runs a new query. If it widens, an empty range is replaced by the next longer one.
-async function start({widens = false, seconds = form.range.value === '' ? query.seconds : Number(form.range.value)} = {}) {
-  const until = form.until.value ? new Date(form.until.value).getTime() + 999 : undefined
-  const q = query = {topic, seconds, until, series: new Series(), messages: [], waiting: [], count: 0, rows: firstRows, isLoading: true}
-  draw()
+// follow reads messages until they can't change any more, or others are asked for.
+async function follow(messages) {
+  running = messages
+  let mayRetry = true
   try {
-    await read(q)
-    q.isLoading = false
-    if (q !== query) return
-    const longer = [...form.range].find(radio => Number(radio.value) > seconds)
-    if (widens && !q.count && !q.problem && longer) {
-      longer.checked = true
-      return start({widens})
-    }
-    draw()
-    const mayChange = () => !until || q.messages.some(m => waitingRange(q, m))
-    while (mayChange() && !q.problem && await pause(q, pollInterval)) await read(q)
+    do await read(messages)
+    while (messages.mayChange && !messages.problem && await pause(messages, pollInterval))
   } catch (error) {
-    q.problem = error.message
-    q.isFinal = error instanceof Rejected && error.status < 500
-  }
-  if (q !== query || !q.problem) return
-  q.isLoading = false
-  draw()
-  // Messages have been skipped, so the query starts over.
-  if (!q.isFinal && await pause(q, retryInterval)) start({seconds})
-}
-
-// pause waits, also while the page is hidden, and reports whether a query is still the current one.
-async function pause(q, milliseconds) {
-  do await new Promise(done => setTimeout(done, milliseconds))
-  while (document.hidden && q === query)
-  return q === query
-}
-
-function iso(time) {
-  return new Date(time).toISOString()
-}
-
-// read reads the pages of all messages that a query has not seen yet.
-async function read(q) {
-  const parameters = {topic: q.topic, after: q.end, until: q.until && iso(q.until)}
-  if (q.seconds < Infinity) parameters.since = q.until ? iso(q.until - q.seconds * 1000) : `${q.seconds}s`
-  do {
-    const page = await get('topics/messages', parameters)
-    if (q !== query) return
-    if (!parameters.before) q.end = page.end
-    parameters.before = page.next
-    q.problem ??= page.problem && `Some messages can't be read: ${page.problem}`
-    q.now = Date.parse(page.time)
-    q.reached = page.reached
-    q.waiting = page.waiting ?? []
-    add(q, page.messages, parameters.after !== undefined)
+    if (messages !== running) return
+    messages.problem = shown.problem = error.message
+    mayRetry = !(error instanceof Rejected && error.status < 500)
+    isLoading = false
     draw()
-  } while (parameters.before)
+  }
+  // Messages have been skipped, so the search starts over.
+  if (messages.problem && mayRetry && await pause(messages, retryInterval)) follow(new Messages(messages.topic, messages.range))
 }
 
-function add(q, messages, areNew) {
-  for (const message of messages) {
-    for (const [name, value] of numbers(message)) q.series.add(name, message.time, value)
+// read reads and draws what is new. If the user has chosen no range, an empty one is replaced by the next longer one.
+async function read(messages) {
+  for await (const _ of messages.read()) {
+    if (messages !== running) return
+    draw()
   }
-  q.count += messages.length
-  q.series.dropBefore((q.until ?? q.now) - q.seconds * 1000)
-  let characters = 0
-  const all = areNew ? [...messages, ...q.messages] : [...q.messages, ...messages]
-  q.messages = all.sort((a, b) => b.time - a.time).slice(0, maxMessages).filter(m => (characters += (m.text ?? m.base64 ?? '').length) < maxCharacters)
+  const widens = isLoading && messages.range.isDefault && !messages.count && !messages.problem
+  if (widens && wider(messages.range)) return start(messages.topic, wider(messages.range))
+  shown = messages
+  isLoading = false
+  markCurrent(section, messages.problem ? retryInterval : messages.mayChange ? pollInterval : Infinity)
+  draw()
+}
+
+// pause waits, also while the page is hidden, and reports whether the messages are still wanted.
+async function pause(messages, milliseconds) {
+  do await new Promise(done => setTimeout(done, milliseconds))
+  while (document.hidden && messages === running)
+  return messages === running
 }
 
 function draw() {
-  const q = query, {names} = q.series
-  options(fieldChoice, names.toSorted((a, b) => notMeasurements.test(a) - notMeasurements.test(b)))
-  section.querySelector('figure').hidden = !names.length
-  if (names.length) plotValues(section.querySelector('figure'), fieldChoice.value, q.series.points(fieldChoice.value), q.until ? undefined : q.now, zoom)
-
-  form.live.hidden = !q.until
-  field(section, 'download').hidden = !q.count
-  if (q.count) showDownload(q.topic, q.seconds < Infinity ? iso((q.until ?? q.now) - q.seconds * 1000) : undefined, q.until && iso(q.until))
-  showText(field(section, 'error'), q.problem)
-  showText(field(section, 'note'), note(q, names))
-  showPayload(field(section, 'latest'), q.messages[0])
-
-  const isReading = section.querySelector('.messages [open]') // new messages would push an open one out of the list
-  if (!isReading || q.shown?.length !== Math.min(q.rows, q.messages.length)) q.shown = q.messages.slice(0, q.rows)
-  list(section.querySelector('.messages'), q.shown, keyOf, 'stored-message', showMessage)
-  showText(more, q.messages.length > q.rows && 'Show older messages')
-  const unknown = q.shown.find(m => waitingRange(q, m)?.unknown)
-  showText(field(section, 'unmarked'), unknown && `Only the gateway that drains ${unknown.stream}/${unknown.partition} can mark the messages that are waiting for the upstream.`)
+  drawPlot()
+  drawList()
+  field(section, 'download').hidden = !shown.list.length
+  if (shown.list.length) showDownload(shown.topic, iso(shown.since), iso(shown.range.until))
+  showText(field(section, 'error'), shown.problem)
+  showText(field(section, 'note'), note())
+  showPayload(field(section, 'latest'), shown.list[0])
 }
 
-function waitingRange(q, m) {
-  return q.waiting.find(w => w.log === m.log && w.from <= m.offset && m.offset < w.to)
+function plottedField() {
+  return choice('field') ?? firstField
+}
+
+function drawPlot() {
+  const {series, range, since, now} = shown
+  const names = series.names.sort((a, b) => notMeasurements.test(a) - notMeasurements.test(b))
+  firstField ??= names[0]
+  const name = plottedField(), figure = section.querySelector('figure')
+  figure.hidden = name === undefined
+  options(fieldChoice, figure.hidden || names.includes(name) ? names : [name, ...names])
+  if (figure.hidden) return
+  fieldChoice.value = name
+  const axis = isSelection(range) && range.until ? {from: since, to: range.until} : {end: Math.min(range.until ?? Infinity, now ?? Date.now())}
+  plotValues(figure, name, series.points(name, since), {...axis, newest: shown.newest(name), onSelect: select})
+}
+
+function drawList() {
+  const all = shown.list
+  const isHeld = section.querySelector('.messages [open]') && all.length > rows // new messages would push the open one out
+  const held = isHeld ? listed.filter(m => m.time >= shown.since) : []
+  listed = [...held, ...all.filter(m => !held.length || newestFirst(held.at(-1), m) < 0)].slice(0, rows)
+  list(section.querySelector('.messages'), listed, keyOf, 'stored-message', showMessage)
+  showText(field(section, 'held'), held.length && keyOf(held[0]) !== keyOf(all[0]) && 'Newer messages are listed when you close the open ones.')
+  showText(more, all.length > rows && 'Show older messages')
+  const unknown = listed.find(m => shown.waiting(m)?.unknown)
+  showText(field(section, 'unmarked'), unknown && `Only the gateway that drains ${unknown.stream}/${unknown.partition} can mark the messages that are waiting for the upstream.`)
 }
 
 function keyOf(m) {
   return `${m.log}/${m.offset}/${m.time}`
 }
 
-function note(q, names) {
-  if (q.isLoading) return `Searching${q.reached ? `, now at ${human.moment(q.reached)}` : ''}… ${human.plural(q.count, 'message')} so far.`
-  if (!q.count) return q.problem ? '' : 'No message is stored for this topic in this range.'
-  const isCut = q.count > q.messages.length && q.rows >= q.messages.length
-  if (isCut) return `The list ends after ${human.plural(q.messages.length, 'message')}. For older ones, set an end time or drag in the plot.`
-  return names.length ? '' : 'These messages have no number to plot.'
+function note() {
+  const {length} = shown.list, {names} = shown.series
+  if (isLoading) return `Searching${shown.reached ? `, now at ${human.moment(shown.reached)}` : ''}… ${human.plural(shown.count, 'message')} so far.`
+  if (!length) return shown.problem ? '' : 'No message is stored for this topic in this range.'
+  if (shown.isCut && rows >= length) return `The list ends after ${human.plural(length, 'message')}. For older ones, set an end time or drag in the plot.`
+  if (!names.length) return 'These messages have no number to plot.'
+  return names.includes(plottedField()) ? '' : `No message in this range has the field ${plottedField()}.`
 }
 
 function showMessage(item, m) {
   fill(item, {
-    time: `${human.moment(m.time)}.${String(new Date(m.time).getMilliseconds()).padStart(3, '0')}`,
+    time: human.timeOf(m, human.instant(m.time)),
     value: preview(m),
     where: `${human.bytes(m.size)} in ${m.stream}/${m.partition} at offset ${human.count(m.offset)}${m.retain ? ', published with the retain flag' : ''}`,
   })
-  const range = waitingRange(query, m)
-  field(item, 'waiting').hidden = !range || Boolean(range.unknown)
+  const waiting = shown.waiting(m)
+  field(item, 'waiting').hidden = !waiting || Boolean(waiting.unknown)
   item.firstElementChild.ontoggle = () => showPayload(field(item, 'payload'), m)
 }
 

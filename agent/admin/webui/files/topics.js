@@ -1,11 +1,15 @@
 // The topic tree. The server sends only the part that is visible; see the Go package agent/admin/topics.
 
-import {choice, field, fill, link, list, setText, showText} from './dom.js'
+import {choice, choose, setLink, topicChoice} from './address.js'
+import {markCurrent} from './age.js'
+import {field, fill, list, setText, showText} from './dom.js'
 import {get, repeat} from './server.js'
 import * as human from './human.js'
 import {preview} from './payload.js'
+import {findTopic} from './search.js'
 import {showTopic} from './topic.js'
 
+const interval = 1000   // milliseconds
 const allLevels = 99
 const fewTopics = 60    // up to this many, the whole tree is expanded at first
 const maxToggled = 100  // the branches that the user has expanded or collapsed; older choices are forgotten
@@ -16,8 +20,12 @@ const byName = new Intl.Collator(undefined, {numeric: true}) // press-2 before p
 
 let depth = allLevels   // that is expanded by default
 let isDepthChosen = false
-let toggled = new Map() // by path: whether the user has expanded a branch
 let update              // runs at once after a choice
+let entered             // identifies the last Enter in the search, while that is still wanted
+
+// By path: whether the user has expanded a branch. Those of the whole tree outlast a search.
+const toggledInTree = new Map(), toggledInSearch = new Map()
+const toggled = () => form.search.value.trim() ? toggledInSearch : toggledInTree
 
 export function showTopics(isShown) {
   const wasHidden = section.hidden
@@ -26,23 +34,42 @@ export function showTopics(isShown) {
   markChosen()
   if (!isShown || !wasHidden) return
   if (update) update()
-  else update = repeat(1000, load)
+  else update = repeat(interval, load)
 }
 
 form.search.addEventListener('input', () => {
-  toggled = new Map()
+  toggledInSearch.clear()
+  forgetEnter()
   update()
 })
-form.addEventListener('submit', event => { // opens a topic even if the tree does not reach back to it
+addEventListener('hashchange', forgetEnter)
+
+// Enter opens a topic, even if the tree does not reach back to it.
+form.addEventListener('submit', async event => {
   event.preventDefault()
-  const topic = form.search.value.trim()
-  if (topic && !/[+#]/.test(topic)) location.hash = link({tab: 'topics', topic})
+  const search = form.search.value.trim(), isWanted = () => entered === event
+  if (!search) return
+  entered = event
+  showText(field(section, 'entered'), 'Searching…')
+  try {
+    const topic = await findTopic(search, await get('topics', {search, depth: allLevels}), isWanted)
+    if (!isWanted()) return
+    if (topic === undefined) showText(field(section, 'entered'), 'No topic has exactly this name.')
+    else choose(topicChoice(topic))
+  } catch (error) {
+    if (isWanted()) showText(field(section, 'entered'), `The search has failed: ${error.message}`)
+  }
 })
+
+function forgetEnter() {
+  entered = undefined
+  showText(field(section, 'entered'))
+}
 
 async function load() {
   if (section.hidden) return
   const search = form.search.value.trim()
-  const paths = expanded => [...toggled].filter(([, is]) => is === expanded).map(([path]) => path)
+  const paths = expanded => [...toggled()].filter(([, is]) => is === expanded).map(([path]) => path)
   try {
     const tree = await get('topics', {search, depth: search ? allLevels : depth, expand: paths(true), collapse: paths(false)})
     if (search !== form.search.value.trim()) return
@@ -68,6 +95,7 @@ function rows(parent, level) {
 function show(tree, search) {
   list(section.querySelector('.tree'), rows(tree, 0), row => `${row.level} ${Boolean(row.omitted)} ${row.path}`, 'topic-row', showRow)
   markChosen()
+  markCurrent(section, interval)
   setText(field(section, 'count'), human.count(tree.topics))
   showText(field(section, 'error'), tree.problem && `Some messages can't be read: ${tree.problem}`)
   const since = tree.since && human.moment(tree.since)
@@ -91,12 +119,14 @@ function showRow(item, node) {
   toggle.ariaExpanded = Boolean(node.expanded)
   toggle.ariaLabel = `Topics below ${node.path}`
   toggle.onclick = () => {
-    toggled.delete(node.path) // so that it is the newest
-    toggled = new Map([...toggled, [node.path, !node.expanded]].slice(-maxToggled))
+    const choices = toggled()
+    choices.delete(node.path) // so that it is the newest
+    choices.set(node.path, !node.expanded)
+    if (choices.size > maxToggled) choices.delete(choices.keys().next().value)
     update()
   }
   item.onclick = ({target}) => target.closest('a[href], button') || (last ? name : toggle).click()
-  if (last) name.href = link({tab: 'topics', topic: node.path})
+  if (last) setLink(name, topicChoice(node.path))
   else name.removeAttribute('href')
   item.dataset.topic = last ? node.path : ''
 
@@ -104,7 +134,7 @@ function showRow(item, node) {
   fill(item, {
     name: node.omitted ? `${human.count(node.omitted)} more; search to find them` : node.name || '(empty level)',
     value: last ? preview(last) : isBranch && !node.expanded ? human.plural(node.topics, 'topic') : '',
-    age: figures && !node.omitted ? `${human.seconds(figures.age_seconds)} ago` : '',
+    age: figures && !node.omitted ? human.timeOf(figures, `${human.seconds(figures.age_seconds)} ago`) : '',
     rate: figures?.rate ? rate(figures.rate) : '',
   })
   field(item, 'retained').hidden = !last?.retained

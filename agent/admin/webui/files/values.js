@@ -9,13 +9,15 @@ const minSpan = 10_000 // milliseconds
 const maxDots = 60     // up to this many values, each has a dot
 
 let chart
-let shown // the arguments of plotValues
+let shown = {} // the name and the options of plotValues
 
-// plotValues plots [time, value] pairs, with times in Unix milliseconds. The time axis fits them, and extends to now if that
-// is given. onZoom is called with two times if the user drags across the plot.
-export function plotValues(figure, name, points, now, onZoom) {
-  shown = {name, points, now, onZoom}
+// plotValues plots [time, value] pairs, with times in Unix milliseconds. The time axis goes from options.from to options.to. Without
+// them it fits the pairs, and extends to options.end. options.newest is the pair for the caption, which the others may lack.
+// options.onSelect is called with two times if the user drags across the plot.
+export function plotValues(figure, name, points, options) {
   chart ??= draw(figure)
+  if (chart.select.width) return // the times under the user's selection must not move
+  shown = {name, ...options}
   chart.setData([points.map(p => p[0]), points.map(p => p[1])])
   caption(figure)
 }
@@ -28,14 +30,17 @@ function number(value) {
 
 // caption shows the value at the pointer or else the newest one, and the extremes.
 function caption(figure) {
-  const [times, values] = chart.data, i = Math.min(chart.cursor.idx ?? Infinity, times.length - 1)
+  const [times, values] = chart.data, i = chart.cursor.idx
+  const [time, value] = times[i] === undefined ? shown.newest ?? [] : [times[i], values[i]]
   const range = times.length ? `min ${number(Math.min(...values))}, max ${number(Math.max(...values))}` : ''
-  fill(figure, {reading: times.length ? number(values[i]) : '', at: times.length ? `at ${human.moment(times[i])}` : '', range})
+  fill(figure, {reading: value === undefined ? '' : number(value), at: value === undefined ? '' : `at ${human.moment(time)}`, range})
   figure.querySelector('.values').ariaLabel = `Plot of ${shown.name}: ${range}`
 }
 
-function timeRange(_, first, last) {
-  const end = Math.max(last ?? 0, shown.now ?? 0), start = Math.min(first ?? end, end - minSpan)
+function timeRange({data: [times]}) {
+  const first = times[0], last = times.at(-1)
+  if (shown.to) return [shown.from, shown.to]
+  const end = Math.max(last ?? 0, shown.end ?? 0), start = Math.min(first ?? end, end - minSpan)
   // The margin is for the dots. With a fraction of a millisecond, uPlot would put the tick for 14:07 at 14:06:59.999.
   const margin = Math.ceil((end - start) / 100)
   return [start - margin, end + margin]
@@ -44,6 +49,7 @@ function timeRange(_, first, last) {
 // timeLabels labels the ticks with as much of the date and time as their spacing needs.
 function timeLabels(_, times, _axis, _space, step) {
   return times.map(t => {
+    if (step < 1000) return human.instant(t).slice(-9)
     const isDay = step >= 86_400_000 || step >= 3_600_000 && human.clock(t, false) === '00:00'
     return isDay ? human.date(new Date(t)).slice(step >= 28 * 86_400_000 ? 0 : 5) : human.clock(t, step < 60_000)
   })
@@ -69,7 +75,7 @@ function draw(figure) {
         const {left, width} = u.select
         if (!width) return
         u.setSelect({width: 0, height: 0}, false)
-        shown.onZoom(u.posToVal(left, 'x'), u.posToVal(left + width, 'x'))
+        shown.onSelect(u.posToVal(left, 'x'), u.posToVal(left + width, 'x'))
       }],
     },
   }, [[], []], box)
