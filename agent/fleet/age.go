@@ -70,13 +70,15 @@ func (s *Sums) dated(summary api.Summary) api.Summary {
 
 // markAge sets Age. If all reports are outdated, no stage is known to work.
 func (p *Pipeline) markAge(sums *Sums) {
-	switch age := human.Seconds(sums.AgeSeconds); sums.Alive {
-	case 0:
+	switch age := human.Seconds(sums.AgeSeconds); {
+	case sums.Alive == 0:
 		return
-	case 1:
-		p.Age = "The report is " + age + " old."
-	default:
+	case sums.Alive < sums.Gateways:
+		p.Age = "The reports of live gateways are up to " + age + " old."
+	case sums.Alive > 1:
 		p.Age = "The reports are up to " + age + " old."
+	default:
+		p.Age = "The report is " + age + " old."
 	}
 	if sums.Outdated < sums.Alive {
 		return

@@ -23,6 +23,9 @@ func writeAges(b *strings.Builder) {
 		writeView(b, fmt.Sprintf("1 of %d reports is overdue", n), v)
 		fmt.Fprintf(b, "  %s\n", v.Pipeline.Age)
 	}
+	s := newTestSite("a")
+	s[2].State = Unresponsive
+	fmt.Fprintf(b, "  while one is offline: %s\n", NewView(start, "a", s).Pipeline.Age)
 }
 
 // A Reader's view and its history age, whether the gateway falls silent or the topic can't be read.

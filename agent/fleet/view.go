@@ -49,7 +49,7 @@ type Sums struct {
 	EmptySeconds   float64     `json:"empty_seconds"`             // time to drain the backlog at the current rate; -1 if unknown
 
 	AgeSeconds float64 `json:"age_seconds,omitempty"` // of the oldest report of a live gateway, in whole seconds
-	Outdated   int     `json:"outdated,omitempty"` // number of live gateways with Gateway.Outdated
+	Outdated   int     `json:"outdated,omitempty"`    // number of live gateways with Gateway.Outdated
 
 	LastKnown    LastKnown `json:"last_known,omitzero"`
 	OfflineSince time.Time `json:"offline_since,omitzero"` // arrival of the last report; zero if any gateway is alive

@@ -102,7 +102,7 @@ func TestAgesOfReports(t *testing.T) {
 	server := httptest.NewServer(webui.Handler(f))
 	t.Cleanup(server.Close)
 	b := openURL(t, server.URL)
-	b.awaitText("#age", "The reports are up to 3m old.")
+	b.awaitText("#age", "are up to 3m old.")
 	b.awaitText("#sites [data-key=dark] [data-field=state]", "All was well 3m ago.")
 	b.awaitText("#sites [data-key=dark] [data-field=reported]", "3m ago")
 	b.awaitText("#sites [data-key=dark] [data-field=complete]", "(3m ago)")

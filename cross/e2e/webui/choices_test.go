@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"math"
-	"net/url"
 	"strings"
 	"testing"
 	"time"
@@ -146,7 +145,9 @@ func TestNewestValueOfABurst(t *testing.T) {
 
 func TestRangeMovesWithTime(t *testing.T) {
 	s, device := startOpenSite(t)
-	b := openURL(t, "http://"+s.Gateway.WebAddress+"/#tab=topics&topic=plant/temp&range=86400&until="+url.QueryEscape(time.Now().Add(time.Hour).Format(time.RFC3339)))
+	b := openURL(t, "http://"+s.Gateway.WebAddress+"/#tab=topics&topic=plant/temp")
+	b.awaitText("#topic [data-field=note]", "No message is stored")
+	b.setUntil(time.Now().Add(time.Hour))
 	b.awaitText("#topic [data-field=note]", "No message is stored")
 	publish(t, device, "plant/temp", false, "20")
 	b.await(listedValues + ` === "20"`)
@@ -195,6 +196,19 @@ func TestGapsInLiveMessages(t *testing.T) {
 		device.Publish("plant/temp", 1, false, fmt.Sprint(i))
 	}
 	b.awaitText("#tail", "Earlier messages are not shown")
+}
+
+// The response is a stub, because a gateway sends these lines only after damage to its disk, or with an unset clock.
+func TestMarksFromTheGatewayInLiveMessages(t *testing.T) {
+	b := openURL(t, "http://"+start(t, 1)+"/#tab=topics")
+	eval[int](b, `const real = fetch
+	fetch = (url, options) => !url.includes("/tail?") ? real(url, options) : Promise.resolve(new Response([
+		options.headers["Cistern-Gaps"] && {gap: {stream: "mqtt", partition: 0, from: 5, to: 8, reason: "they were lost"}},
+		{time: "1970-01-01T00:00:09Z", time_uncertain: true, topic: "a", value: "1"},
+	].map(line => JSON.stringify(line) + "\n").join(""))), 0`)
+	b.do(chromedp.Click(chromedp.CSS("#tail button")))
+	b.awaitText("#tail .gap", "Gap: 3 messages of mqtt/0 can't be shown: they were lost")
+	b.awaitText("#tail time", "(clock not set)")
 }
 
 func TestEnterInTheSearch(t *testing.T) {

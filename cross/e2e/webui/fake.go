@@ -21,7 +21,7 @@ type plant struct {
 	paused   atomic.Bool
 	started  time.Time
 	endTail  func() error // if set, it ends each tail after the first record
-	pauseErr error // if set, pausing fails
+	pauseErr error        // if set, pausing fails
 }
 
 const perSite = 3 // gateways per site

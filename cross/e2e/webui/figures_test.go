@@ -84,6 +84,9 @@ func TestOfflineSitesAndPlot(t *testing.T) {
 	b.awaitText("#pipeline", "connected, 21 more last known")
 	b.awaitText("#day figcaption", "some gateways not reporting")
 
+	b.checkReadable("offline sites")
+	b.show("light", 1280, 900)
+
 	awaitPlot("Plot of the last 39m. At most 15/s in, and 920 in the backlog")
 	b.do(chromedp.Click(chromedp.CSS(`#ranges [value="900"]`)))
 	awaitPlot("Plot of the last 15m. At most 15/s in, and 25 in the backlog")

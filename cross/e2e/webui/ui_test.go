@@ -173,7 +173,7 @@ func TestReadable(t *testing.T) {
 // checkReadable checks the width and the contrast of the page in both color schemes and at several sizes.
 func (tb *tab) checkReadable(name string) {
 	for _, scheme := range []string{"light", "dark"} {
-		for _, width := range []int64{320, 360, 768, 1280} {
+		for _, width := range []int64{320, 360, 768, 780, 1160, 1280} {
 			tb.show(scheme, width, 740)
 			var wide []string
 			fits := func() bool { // the plot gets the new width some time after the page

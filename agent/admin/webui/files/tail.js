@@ -57,7 +57,7 @@ async function start() {
   shown = filter
   let problem
   try {
-    const response = await fetch(address(`tail?${new URLSearchParams({filter})}`), {headers, signal: request.signal})
+    const response = await fetch(address(`tail?${new URLSearchParams({filter})}`), {headers: {...headers, 'Cistern-Gaps': 'true'}, signal: request.signal})
     if (!response.ok) throw new Error((await response.json()).detail)
     if (gap) setText(gap.item, `Gap: messages from ${gap.time} to ${human.moment(Date.now())} are not shown.`)
     gap = undefined
@@ -98,7 +98,12 @@ function gapLine(text) {
   return item
 }
 
+// line returns the line for a record, or for an api.GapLine.
 function line(record) {
+  if (record.gap) {
+    const {stream, partition, from, to, reason} = record.gap
+    return gapLine(`Gap: ${human.plural(to - from, 'message')} of ${stream}/${partition} can't be shown: ${reason}`)
+  }
   const item = make('message')
   const value = record.value ?? (record.value_base64 ? `${record.value_base64} (base64)` : '')
   fill(item, {
