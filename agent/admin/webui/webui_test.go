@@ -15,8 +15,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// maxBytes limits the web UI, which is part of the binary and is loaded over slow links. The files have 150,000
-// bytes, a sixth of them uPlot. The rest is room for small changes.
+// maxBytes limits the web UI, which is part of the binary and is loaded over slow links. The files have 157,000
+// bytes, a seventh of them uPlot. The rest is room for small changes.
 const maxBytes = 165_000
 
 func TestWebUIIsSmall(t *testing.T) {
