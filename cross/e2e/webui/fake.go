@@ -93,7 +93,7 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 	switch {
 	case n == 0:
 		warn(api.DevicesRejected, `The gateway rejected valve-3 (user "valve-3", 10.0.0.217) 12 times: wrong password.`)
-		r.Warnings[len(r.Warnings)-1].Subject = api.Subject{Device: "valve-3", User: "valve-3"}
+		r.Warnings[len(r.Warnings)-1].Subject = api.Subject{Device: "valve-3", User: "valve-3", WrongPassword: true}
 	case n%71 == 16:
 		g.State = fleet.Unresponsive
 		g.SeenSeconds = 5200
