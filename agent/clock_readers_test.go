@@ -54,8 +54,9 @@ func (c *clockGateway) readTimes() map[string]string {
 	for _, m := range history.Messages {
 		got["history"] = c.judge(time.UnixMilli(m.Time), m.TimeUncertain)
 	}
-	values, _ := browser.Latest(ctx, []string{"press"}, time.Time{}, nil)
-	for _, v := range values {
+	devices, err := client.Devices(ctx, api.DeviceQuery{Client: "press", Values: true})
+	await.NoError(t, err)
+	for _, v := range devices.Devices[0].Latest {
 		got["latest"] = c.judge(v.Time, v.TimeUncertain)
 	}
 	tree, err := browser.Tree(ctx, topics.TreeQuery{})
@@ -112,9 +113,11 @@ func TestReadersCorrectTimes(t *testing.T) {
 	history, err := c.agent.status.Topics.History(await.Context(t), topics.HistoryQuery{Topic: "press", Until: reading.Now.Add(time.Hour)})
 	await.NoError(t, err)
 	backlogAge := time.Duration(c.agent.Status().Streams[0].Backlog.OldestSeconds) * time.Second
-	got := []any{c.judge(reading.Now, false), c.judge(history.Time, false), len(history.Messages), backlogAge.Truncate(time.Hour)}
-	if diff := cmp.Diff([]any{timeIsTrue, timeIsTrue, 1, time.Duration(0)}, got); diff != "" {
-		t.Errorf("now for commands and for the web UI, messages until then, and the backlog's age (-want +got):\n%s", diff)
+	devices, err := api.NewClient(c.agent.status.Socket).Devices(await.Context(t), api.DeviceQuery{})
+	await.NoError(t, err)
+	got := []any{c.judge(reading.Now, false), c.judge(history.Time, false), c.judge(devices.Time, false), len(history.Messages), backlogAge.Truncate(time.Hour)}
+	if diff := cmp.Diff([]any{timeIsTrue, timeIsTrue, timeIsTrue, 1, time.Duration(0)}, got); diff != "" {
+		t.Errorf("now for commands, topics and devices, messages until then, and the backlog's age (-want +got):\n%s", diff)
 	}
 }
 

@@ -113,9 +113,9 @@ func TestSiteLossIsWithdrawn(t *testing.T) {
 	loss := metadata.Loss{Cause: metadata.LossDamaged, Gateway: "g0", Store: fmt.Sprintf("%x", g0.store.ID()), Records: 1}
 	_, err := g0.site.Propose(t.Context(), metadata.Change{PutLoss: &loss})
 	await.NoError(t, err)
-	await.True(t, func() bool { return len(g1.Status().SiteLosses()) == 1 }, "the site to have the loss")
+	await.True(t, func() bool { return len(g1.Status().Site.Losses) == 1 }, "the site to have the loss")
 	g0.store.AddLoss(p, 0, 0)
 	_, err = g0.store.Log(p).Read(0, nil, 1)
 	await.NoError(t, err)
-	await.True(t, func() bool { return len(g1.Status().SiteLosses()) == 0 }, "the site to forget it")
+	await.True(t, func() bool { return len(g1.Status().Site.Losses) == 0 }, "the site to forget it")
 }

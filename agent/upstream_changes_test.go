@@ -436,7 +436,7 @@ func TestClusterIsReplaced(t *testing.T) {
 		g.fill(t, "mqtt", "new")
 		awaitDrained(t, 3, g.Agent)
 		awaitLeftBehind(t, 2, false, g.Agent)
-		await.True(t, func() bool { return strings.Contains(g.details(api.UpstreamAdvice), "previous-cluster") }, "the note")
+		await.True(t, func() bool { return strings.Contains(g.details(api.ClusterSwitched), "previous-cluster") }, "the warning")
 		g.restart(k.uplink())
 		awaitLeftBehind(t, 1, false, g.Agent)
 		_, err := g.replay(t.Context(), previous)
@@ -452,7 +452,7 @@ func TestClusterIsReplaced(t *testing.T) {
 		}
 		listed, err := g.reporter.Dismiss(t.Context(), api.DismissRequest{DryRun: true})
 		if err != nil || len(listed.Warnings) != 1 {
-			t.Fatalf("got %+v, %v; want the note, since the command dismisses nothing otherwise", listed, err)
+			t.Fatalf("got %+v, %v; want the warning, since the command dismisses nothing otherwise", listed, err)
 		}
 		await.True(t, func() bool {
 			_, err := g.reporter.Dismiss(t.Context(), api.DismissRequest{})

@@ -50,6 +50,14 @@ func mergeDevices(now time.Time, replies []api.Reply[*api.DeviceList]) *api.Devi
 	return all
 }
 
+// correctTimes moves a list from the wall clock to that of the records, on which it is now.
+func correctTimes(list *api.DeviceList, now time.Time) {
+	for i := range list.Devices {
+		correctSkew(&list.Devices[i], now.Sub(list.Time))
+	}
+	list.Time = now.UTC()
+}
+
 // correctSkew adds the difference between two gateways' clocks to a device's times. A small difference may just be
 // the time that the request took.
 func correctSkew(d *api.Device, skew time.Duration) {
@@ -79,6 +87,9 @@ func (s *Server) devices(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	list := s.Gatherer.Devices(r.Context(), q)
+	if s.Topics != nil {
+		correctTimes(list, s.Topics.Now())
+	}
 	if wholeSite {
 		list = mergeDevices(list.Time, s.queryDevices(r.Context(), q, list))
 	}

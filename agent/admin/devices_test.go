@@ -81,7 +81,7 @@ func TestRunsOfAScript(t *testing.T) {
 				run := func(n int) {
 					r, expand := rosters[n%len(rosters)], strings.NewReplacer("#", fmt.Sprint(n)).Replace
 					e := r.Connect(roster.Client{ID: expand(test.id), Address: expand(test.address), User: expand(test.user)})
-					r.Publish(e, []byte(expand(test.topic)), nil, time.Now())
+					r.Publish(e, []byte(expand(test.topic)))
 					r.Disconnect(e, roster.End{Expected: true})
 					time.Sleep(time.Second)
 				}

@@ -48,7 +48,7 @@ const (
 var doubtCodes = map[DoubtCause]Code{
 	DoubtNoReplica:       PartitionLeaderless,
 	DoubtDiskMissing:     DiskMissing,
-	DoubtClusterSwitched: UpstreamAdvice,
+	DoubtClusterSwitched: ClusterSwitched,
 	DoubtDeadLetters:     DeadLettersQueued,
 	DoubtRejected:        RequestsRejected,
 	DoubtStarting:        "",
@@ -65,8 +65,8 @@ func (d *Doubt) Code() Code {
 	return RecordsMaybeLost
 }
 
-// IsLoss reports whether the records are lost, or may be. Otherwise they are known to be somewhere, if they exist.
-func (d *Doubt) IsLoss() bool {
+// isLoss reports whether the records are lost, or may be. Otherwise they are known to be somewhere, if they exist.
+func (d *Doubt) isLoss() bool {
 	return slices.Contains([]Code{RecordsLost, RecordsMaybeLost, PartitionLeaderless, DiskMissing}, d.Code())
 }
 
@@ -88,7 +88,7 @@ func CountLosses(all []Doubt) (lost int64, maybeLost Bound) {
 		case d.Certain: // replicas lose and drop the same records, so the disk that has lost the most counts
 			perDisk[disk{d.Cause, d.Gateway}] += d.Records
 			perCause[d.Cause] = max(perCause[d.Cause], perDisk[disk{d.Cause, d.Gateway}])
-		case d.IsLoss():
+		case d.isLoss():
 			maybeLost.Add(d.Records)
 		}
 	}

@@ -97,7 +97,7 @@ type Delivery struct {
 	DrainedUpTo time.Time `json:"drained_up_to,omitzero"`
 	Members     int       `json:"members,omitempty"` // number of gateways in the site; 0 if standalone
 
-	// These say whether Report.Doubts has the causes cluster_replaced, rejected and dead_letters.
+	// These say whether Report.Doubts has the causes cluster_replaced, rejected and dead_letters. Version 0.10.0 has only them.
 	LacksEarlier   bool `json:"lacks_earlier,omitempty"`
 	HasRejected    bool `json:"has_rejected,omitempty"`
 	HasDeadLetters bool `json:"has_dead_letters,omitempty"`

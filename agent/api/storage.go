@@ -66,11 +66,3 @@ func (s *Stream) NewlyDropped() (n int64) {
 	}
 	return n
 }
-
-// SiteLosses returns Site.Losses, or nil for a standalone gateway.
-func (d *Document) SiteLosses() []metadata.Loss {
-	if d.Site == nil {
-		return nil
-	}
-	return d.Site.Losses
-}

@@ -56,7 +56,7 @@ const (
 	AreaFleet   Area = "fleet"
 )
 
-// Effect is what a warning means for messages. It is zero if they are at most delayed, or if a Doubt says it.
+// Effect is what a warning means for messages. It is zero if they are at most delayed. Losses are counted from doubts instead.
 type Effect int
 
 // Effects.
@@ -130,6 +130,7 @@ const (
 	UnderReplicated      Code = "UNDER_REPLICATED"
 	TaskFailed           Code = "TASK_FAILED"
 	DeadLettersQueued    Code = "DEAD_LETTERS"
+	ClusterSwitched      Code = "CLUSTER_SWITCHED"
 	FallingBehind        Code = "FALLING_BEHIND"
 	DrainPaused          Code = "DRAIN_PAUSED"
 	HardwareStressed     Code = "HARDWARE_STRESSED"
@@ -197,7 +198,7 @@ var Definitions = []Definition{
 		"Check the power, the network and the uplink. Keep the disk, which may hold a backlog.", ""},
 		Area: AreaSite, Effect: EffectUnknown, One: "%s is not reporting", Many: "%s are not reporting"},
 	{Warning: Warning{RecordsLost, Warn, "records are missing from the backlog",
-		"`cistern verify` lists them, on a gateway or with --brokers. If a disk lost them, replace it. The site does not count as complete until you run:", "cistern dismiss"},
+		"`cistern verify` lists them, on a gateway or with --brokers. Replace a disk that has lost any. To accept the loss, and let the site count as complete:", "cistern dismiss"},
 		Area: AreaRecords, Dismissible: true},
 	{Warning: Warning{RecordsMaybeLost, Warn, "some stored data is unaccounted for",
 		"Recover what you can first: see docs/guides/replace.md. If a disk is missing, start a gateway with it, or else repeat recent changes to users and ACLs. To accept what remains missing:", "cistern dismiss"},
@@ -247,6 +248,9 @@ var Definitions = []Definition{
 	{Warning: Warning{DeadLettersQueued, Warn, "the upstream has rejected records",
 		"`cistern tail --stream cistern.dlq --from beginning` shows them, and `cistern drain skip cistern.dlq --to end` deletes them. Once the cause is fixed, resend them:", "cistern drain retry cistern.dlq"},
 		Area: AreaUplink, Private: true},
+	{Warning: Warning{ClusterSwitched, Warn, "earlier records went to another cluster",
+		"Replay them if consumers of the new cluster need them. Otherwise, to let the site count as complete:", "cistern dismiss"},
+		Area: AreaRecords, Dismissible: true},
 	{Warning: Warning{FallingBehind, Warn, "the uplink is not keeping up",
 		"Raise the reported limit, or publish less. Otherwise the backlog grows until the disk is full.", ""},
 		Area: AreaUplink},

@@ -21,7 +21,12 @@ func subcommands(c *cobra.Command, args []string) error {
 			names = append(names, sub.Name())
 		}
 	}
-	return usageError("the commands are "+strings.Join(names, ", "), "unknown command %q", c.Name()+" "+args[0])
+	return usageError("the commands are "+strings.Join(names, ", "), "unknown command %q", commandName(c)+" "+args[0])
+}
+
+// commandName returns the words that follow "cistern" in a command.
+func commandName(c *cobra.Command) string {
+	return strings.TrimPrefix(c.CommandPath(), c.Root().Name()+" ")
 }
 
 // arguments checks that a command has between low and high arguments. words describes the allowed

@@ -248,7 +248,11 @@ func topicLines(d *api.Device, now time.Time) (lines []string) {
 			continue
 		}
 		v := d.Latest[i]
-		lines = append(lines, fmt.Sprintf("%s = %s (%s ago)", topic, valueText(v.Payload), ageOrDash(v.Time, now)))
+		age := ageOrDash(v.Time, now) + " ago"
+		if v.TimeUncertain {
+			age += "?"
+		}
+		lines = append(lines, fmt.Sprintf("%s = %s (%s)", topic, valueText(v.Payload), age))
 	}
 	if d.MoreTopics {
 		lines = append(lines, "and others")

@@ -16,7 +16,7 @@ func errUnknownCommand(parent *cobra.Command, word string) error {
 	case parent.HasParent() && parent.HasSubCommands():
 		return subcommands(parent, []string{word})
 	case parent.HasParent():
-		word = parent.Name() + " " + word
+		word = commandName(parent) + " " + word
 	case len(similar) > 0:
 		hint = "did you mean `cistern " + similar[0] + "`?"
 	}

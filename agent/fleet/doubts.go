@@ -21,7 +21,6 @@ func doubtsOf(site []Gateway) siteDoubts {
 			isInformed[g.Report.ID] = true
 		}
 	}
-	superseded := supersededIn(site)
 	for i := range site {
 		g := &site[i]
 		if g.Report == nil {
@@ -33,7 +32,8 @@ func doubtsOf(site []Gateway) siteDoubts {
 				all[i] = append(all[i], d)
 			}
 		}
-		if superseded[g] && g.State != Alive {
+		isGone := g.succession == replaced || (g.succession == overlapped && g.State != Alive)
+		if isGone && !isOutdated { // otherwise it is a member, whose site accounts for its disk
 			all[i] = append(all[i], missingDisk(g))
 		}
 	}
@@ -41,7 +41,7 @@ func doubtsOf(site []Gateway) siteDoubts {
 }
 
 func (g *Gateway) isInformed() bool {
-	isReporting := g.State == Alive && g.Report != nil
+	isReporting := g.State == Alive && g.Report != nil && g.succession != replaced
 	return isReporting && !g.isCutOff() && !api.HasDoubt(g.Report.Doubts, api.DoubtStarting)
 }
 
@@ -105,36 +105,7 @@ func reportedDoubts(r *api.Report) []api.Doubt {
 	return all
 }
 
-// supersededIn returns the gateways of a site under whose name another disk has reported more recently. The new disk
-// knows nothing of the old one, so only the reports upstream can show that. site must have passed disambiguateNames.
-func supersededIn(site []Gateway) (superseded map[*Gateway]bool) {
-	var twins []*Gateway
-	for i := range site {
-		if g := &site[i]; g.Report != nil && g.Name != g.Report.Gateway {
-			twins = append(twins, g)
-		}
-	}
-	if len(twins) == 0 {
-		return nil
-	}
-	latest := map[string]*Gateway{}
-	for _, g := range twins {
-		if other := latest[g.Report.Gateway]; other == nil || g.SeenSeconds < other.SeenSeconds {
-			latest[g.Report.Gateway] = g
-		}
-	}
-	superseded = map[*Gateway]bool{}
-	for _, g := range twins {
-		successor := latest[g.Report.Gateway]
-		isSameDisk := successor == g || slices.Contains(successor.Report.PreviousKeys, g.Report.Key())
-		if !isSameDisk {
-			superseded[g] = true
-		}
-	}
-	return superseded
-}
-
-// missingDisk returns the doubt about a superseded gateway that is silent. Its last backlog is no bound, because it may
+// missingDisk returns the doubt about a gateway whose name another disk has taken. Its last backlog is no bound, because it may
 // have gone on without an uplink.
 func missingDisk(g *Gateway) api.Doubt {
 	d := api.Doubt{Cause: api.DoubtDiskMissing, Gateway: g.Name, Since: g.Report.Delivery.DrainedUpTo}
@@ -143,5 +114,8 @@ func missingDisk(g *Gateway) api.Doubt {
 		what = "whatever it acknowledged after " + d.Since.UTC().Format(time.DateTime) + " UTC"
 	}
 	d.Detail = fmt.Sprintf("%s now reports from another disk. The previous one has the only copy of %s.", g.Report.Gateway, what)
+	if b := g.Report.Backlog; b.Records > 0 {
+		d.Detail += fmt.Sprintf(" Its last report showed a backlog of %s.", b.Text())
+	}
 	return d
 }

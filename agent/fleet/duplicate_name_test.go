@@ -12,7 +12,7 @@ import (
 // sameNameReport returns a report from the gateway a/pi, whose process started at the given second.
 func sameNameReport(id string, started int) *api.Report {
 	r := report("a", "pi", 0)
-	r.ID, r.Started = id, time.Unix(int64(started), 0)
+	r.ID, r.Started, r.Time = id, time.Unix(int64(started), 0), start
 	return r
 }
 
@@ -37,12 +37,8 @@ func TestDuplicateNames(t *testing.T) {
 		if v.Summary.Healthy || strings.Contains(v.Summary.Text, "safe") {
 			t.Errorf("%s: got the summary %+v, want the unresponsive gateway in it", name, v.Summary)
 		}
-		if len(v.Problems) != 2 || v.Problems[1].Code != api.DiskMissing || len(v.Problems[1].Gateways) != 1 {
-			t.Errorf("%s: got %+v, want an unresponsive gateway, whose disk may be missing", name, v.Problems)
-		}
-		v = f.View(start.Add(2*time.Second), "")
-		if len(v.Problems) != 1 || v.Problems[0].Code != api.SiteConflict || len(v.Problems[0].Gateways) != 2 {
-			t.Errorf("%s: got %+v while both report, want two of the same name", name, v.Problems)
+		if last := v.Problems[len(v.Problems)-1]; v.Problems[0].Code != api.GatewayUnresponsive || last.Code != api.SiteConflict || len(last.Gateways) != 2 {
+			t.Errorf("%s: got %+v, want an unresponsive gateway, and two of the same name", name, v.Problems)
 		}
 	}
 }
@@ -75,11 +71,11 @@ func TestDeadGatewayWithDuplicateName(t *testing.T) {
 // A gateway that has changed its key is the same disk, although its previous report has not been deleted yet.
 func TestPreviousKeyIsNoMissingDisk(t *testing.T) {
 	var f Fleet
-	previous, current := sameNameReport("01", 1), sameNameReport("02", 2)
-	previous.NextSeconds = 0
-	current.PreviousKeys = []string{previous.Key()}
-	add(t, &f, previous, 0)
-	add(t, &f, current, time.Second)
+	before, after := sameNameReport("01", 1), sameNameReport("02", 2)
+	before.NextSeconds = 0
+	after.PreviousKeys = []string{before.Key()}
+	add(t, &f, before, 0)
+	add(t, &f, after, time.Second)
 	if s := f.View(start.Add(time.Second), "").Sites[0]; len(s.Doubts) > 0 || !s.Summary.Healthy {
 		t.Errorf("got %q with the doubts %+v, want none", s.Summary.Text, s.Doubts)
 	}

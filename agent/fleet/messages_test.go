@@ -71,7 +71,7 @@ func (s state) logged(kind incident.Kind, seconds float64, text string) {
 func (s state) loseDevices(names ...string) {
 	for _, name := range names {
 		device := s.Roster.Connect(roster.Client{ID: name})
-		s.Roster.Publish(device, []byte("temp"), nil, time.Now())
+		s.Roster.Publish(device, []byte("temp"))
 		time.Sleep(time.Minute)
 		s.Roster.Disconnect(device, roster.End{Reason: "connection lost"})
 	}
@@ -367,7 +367,7 @@ var examples = []struct {
 	{"a sleepy device does not wake up", standalone, func(s state) {
 		for range 6 {
 			device := s.Roster.Connect(roster.Client{ID: "probe"})
-			s.Roster.Publish(device, []byte("temp"), nil, time.Now())
+			s.Roster.Publish(device, []byte("temp"))
 			time.Sleep(time.Second)
 			s.Roster.Disconnect(device, roster.End{Reason: "connection lost"})
 			time.Sleep(10 * time.Minute)
@@ -375,7 +375,7 @@ var examples = []struct {
 		time.Sleep(time.Hour)
 	}},
 	{"silence", standalone, func(s state) {
-		s.Roster.Publish(s.Roster.Connect(roster.Client{ID: "press-7"}), []byte("temp"), nil, time.Now())
+		s.Roster.Publish(s.Roster.Connect(roster.Client{ID: "press-7"}), []byte("temp"))
 		for i := range int64(10) {
 			time.Sleep(5 * time.Second)
 			s.Roster.Poll(i)
@@ -553,6 +553,7 @@ func writeFleets(b *strings.Builder) {
 	twins := newTestSite("b")[:2]
 	twins[0].Report.ID, twins[1].Report.ID = "1", "2"
 	twins[1].Name, twins[1].Report.Gateway = "g1", "g1"
+	twins[1].SeenSeconds, twins[0].Report.Time, twins[0].Report.Started = 1, start, start.Add(-time.Minute)
 	v := NewView(start, "", slices.Concat(newTestSite("0"), twins), disambiguateNames(start, twins), f.invalidReports(""), f.unread(),
 		behind(nil), behind(fault.WithHint(errors.New("no permission"), "allow it")), r.createTime(), r.sampled(5000))
 	writeView(b, "trouble with the reports", v)
@@ -564,6 +565,7 @@ func writeFleets(b *strings.Builder) {
 
 	twins[0].Name, twins[1].Name = "g1", "g1"
 	twins[0].State, twins[0].SeenSeconds, twins[0].Report.Delivery.DrainedUpTo = Unresponsive, 3600, start.Add(-time.Hour)
+	twins[0].Report.Backlog.Records = 20
 	writeView(b, "a site's only disk was replaced", NewView(start, "b", twins, disambiguateNames(start, twins)))
 }
 

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"iter"
 	"slices"
-	"strings"
 	"time"
 
 	"cistern/agent/api"
@@ -77,7 +76,13 @@ func findProblems(now time.Time, gateways []Gateway, more []Problem) []Problem {
 // its site, and doubts those of its doubts that still count.
 func (g *Gateway) addProblems(all []Problem, now time.Time, site []Gateway, doubts []api.Doubt) []Problem {
 	seen := now.Add(-time.Duration(max(0, g.SeenSeconds) * float64(time.Second)))
-	if g.State != Alive {
+	missing := slices.IndexFunc(doubts, func(d api.Doubt) bool { return d.Cause == api.DoubtDiskMissing })
+	if missing >= 0 {
+		a := Affected{Site: g.Site, Name: g.Name, Since: seen, Details: []string{doubts[missing].Detail}, isSubject: true, isAbsent: true, source: g.Report}
+		all = addAffected(all, api.DiskMissing.Warning(), a)
+	}
+	isExplained := missing >= 0 && g.succession == replaced // nobody should check the power of a disk that was replaced
+	if g.State != Alive && !isExplained {
 		offline := Affected{Site: g.Site, Name: g.Name, Details: lastBacklog(g), isAbsent: true, source: g.Report}
 		if g.SeenSeconds >= 0 {
 			offline.Since = now.Add(-time.Duration(g.absentSeconds(site) * float64(time.Second)))
@@ -86,11 +91,6 @@ func (g *Gateway) addProblems(all []Problem, now time.Time, site []Gateway, doub
 			offline.source = reporter.Report
 		}
 		all = addAffected(all, absences[g.State].Warning(), offline)
-		if i := slices.IndexFunc(doubts, func(d api.Doubt) bool { return d.Cause == api.DoubtDiskMissing }); i >= 0 {
-			offline.Details = []string{doubts[i].Detail}
-			offline.isSubject = true
-			all = addAffected(all, api.DiskMissing.Warning(), offline)
-		}
 	}
 	if g.Report == nil {
 		return all
@@ -133,11 +133,11 @@ func (g *Gateway) stillWarns(code api.Code, siteSize int, doubts []api.Doubt) bo
 	return true
 }
 
-// absentSeconds returns for how long a gateway has not been alive, or -1 if that is unknown. One that is down may have gone
+// absentSeconds returns for how long a gateway has not been alive. One that is down may have gone
 // on for minutes after its last report, so the warning of another gateway says more.
 func (g *Gateway) absentSeconds(site []Gateway) float64 {
 	reporter := reporterOf(g, site)
-	if reporter == nil || g.SeenSeconds < 0 {
+	if reporter == nil {
 		return g.SeenSeconds
 	}
 	for _, w := range reporter.Report.Warnings {
@@ -186,6 +186,7 @@ func addAffected(all []Problem, w api.Warning, a Affected) []Problem {
 		return append(all, Problem{Warning: w, Gateways: []Affected{a}})
 	}
 	p := &all[i]
+	p.shareAdvice(w)
 	if j := p.indexOf(a.Name); j < 0 {
 		p.Gateways = append(p.Gateways, a)
 	} else if p.Gateways[j].secondhand && !a.secondhand {
@@ -198,6 +199,14 @@ func addAffected(all []Problem, w api.Warning, a Affected) []Problem {
 	return all
 }
 
+// shareAdvice makes the advice fit another warning with the same code too.
+func (p *Problem) shareAdvice(w api.Warning) {
+	if general := w.Code.Warning(); w.Hint != p.Hint {
+		p.Hint = general.Hint
+		p.Command = general.Command
+	}
+}
+
 // merge adds the problems of a site to those of other sites.
 func merge(all, perSite []Problem) []Problem {
 	for _, p := range perSite {
@@ -207,6 +216,7 @@ func merge(all, perSite []Problem) []Problem {
 			all = append(all, Problem{Warning: p.Warning})
 		}
 		sum := &all[i]
+		sum.shareAdvice(p.Warning)
 		sum.Severity = worse(sum.Severity, p.Severity)
 		sum.Gateways = append(sum.Gateways, p.Gateways...)
 		sum.Consequences = merge(sum.Consequences, p.Consequences)
@@ -293,44 +303,6 @@ func ownSeverities(problems []Problem) map[string]api.Severity {
 		}
 	}
 	return all
-}
-
-// disambiguateNames appends the ID to the name of each gateway that shares its site and name with another one.
-// If they share the ID too, it also appends the start time. It returns a problem that lists those of them
-// that are in conflict. A silent one is more likely a disk that was replaced: see missingDisk.
-func disambiguateNames(now time.Time, all []Gateway) Problem {
-	names := make(map[[2]string]int, len(all))
-	alive := map[[2]string]int{} // among the duplicates
-	keys := map[string]int{}
-	for i := range all {
-		names[[2]string{all[i].Site, all[i].Name}]++
-	}
-	var duplicates []*Gateway
-	for i := range all {
-		if g := &all[i]; names[[2]string{g.Site, g.Name}] > 1 {
-			keys[g.Report.Key()]++
-			duplicates = append(duplicates, g)
-			if g.State == Alive {
-				alive[[2]string{g.Site, g.Name}]++
-			}
-		}
-	}
-	p := Problem{Warning: api.SiteConflict.Warning()}
-	const detail = "They report under the same name. If you have just replaced a disk, keep the old one: it may hold a backlog."
-	for _, g := range duplicates {
-		r := g.Report
-		isInConflict := g.State == Alive && alive[[2]string{g.Site, g.Name}] > 1
-		g.Name = strings.TrimPrefix(r.Key(), r.Site+"/")
-		if keys[r.Key()] > 1 {
-			g.Name += r.Started.UTC().Format(" (Jan 2 15:04:05)")
-		}
-		if !isInConflict {
-			continue
-		}
-		since := now.Add(-time.Duration(g.SeenSeconds*float64(time.Second)) - max(0, r.Time.Sub(r.Started)))
-		p.Gateways = append(p.Gateways, Affected{Site: g.Site, Name: g.Name, Since: since, Details: []string{detail}})
-	}
-	return p
 }
 
 // trustedWarning returns this binary's own text for a reported warning. Otherwise anyone who can write reports

@@ -28,15 +28,13 @@ const minBacklogAge = 60
 type safety struct {
 	api.Durability
 	someLost                  bool
-	someLeftBehind            bool // in a previous Kafka cluster
 	someRejected, allRejected bool // new messages
 	unknown                   bool // a gateway may have a problem that is not listed
 }
 
 // safetyOf returns the state of a site's messages. Losses come from its doubts, and the rest from its live gateways.
 func safetyOf(gateways []Gateway, problems []Problem) safety {
-	// A gateway that another disk has superseded may have stopped, long before its report is overdue.
-	s := safety{unknown: hasEffect(problems, api.EffectUnknown) || len(supersededIn(gateways)) > 0}
+	s := safety{unknown: hasEffect(problems, api.EffectUnknown)}
 	unavailable := hasEffect(problems, api.EffectUnavailable)
 	someOffline := slices.ContainsFunc(gateways, func(g Gateway) bool { return g.State != Alive })
 	hasMajority := slices.ContainsFunc(gateways, Gateway.isInMajority)
@@ -52,15 +50,13 @@ func safetyOf(gateways []Gateway, problems []Problem) safety {
 		if !hasMajority || !g.isCutOff() { // otherwise the others know better
 			s.Merge(g.Report.Durability)
 		}
-		s.unknown = s.unknown || g.hasUnlisted()
+		s.unknown = s.unknown || g.hasUnlisted() || g.succession == overlapped // it may have been replaced after all
 		s.MaybeUnavailable = s.MaybeUnavailable || (g.warns(api.StoreFailed) && g.Report.Backlog.Records > 0)
 	}
 	s.someRejected, s.allRejected = rejections(gateways)
 	s.Durability = s.WithoutCounted()
 	doubts := doubtsOf(gateways)
-	all := doubts.list()
-	s.someLost = slices.ContainsFunc(all, func(d api.Doubt) bool { return d.Certain })
-	s.someLeftBehind = api.HasDoubt(all, api.DoubtClusterSwitched)
+	s.someLost = slices.ContainsFunc(doubts.list(), func(d api.Doubt) bool { return d.Certain })
 	losses := doubts.losses()
 	s.Lost = losses.Lost
 	s.MaybeLost = losses.MaybeLost
@@ -105,7 +101,6 @@ func rejections(gateways []Gateway) (some, all bool) {
 func (s *safety) add(o safety) {
 	s.Add(o.Durability)
 	s.someLost = s.someLost || o.someLost
-	s.someLeftBehind = s.someLeftBehind || o.someLeftBehind
 	s.someRejected = s.someRejected || o.someRejected
 	s.allRejected = s.allRejected && o.allRejected
 	s.unknown = s.unknown || o.unknown
@@ -162,8 +157,6 @@ func (v *View) countAffectedSites() {
 // up, or a gateway restarting.
 func (s scope) progress() string {
 	switch d, b := s.safety.Durability, s.sums.Backlog; {
-	case s.safety.someLeftBehind:
-		return "Earlier messages went to a previous Kafka cluster."
 	case d.OneCopy > 0:
 		return s.oneCopyText(d.OneCopy)
 	case d.FewCopies > 0:

@@ -134,6 +134,8 @@ func TestSummary(t *testing.T) {
 			"3 gateways are stopped. Nothing is lost.", "warning GATEWAY_STOPPED; g1 warning; g2 warning; g3 warning; --!--"},
 		"rejected, with a sentence for a name": {func(s site) { s.warn(api.DevicesRejected, api.Subject{Device: "All is well. A test"}, 1) },
 			"Devices are rejected. Stored messages are safe.", "warning DEVICES_REJECTED; !...."},
+		"rejected for two reasons": {func(s site) { s.reject("valve"); s.warn(api.DevicesRejected, own, 3) },
+			"Devices are rejected. Stored messages are safe.", "warning DEVICES_REJECTED; !...."},
 		"rejected, but not for its password": {func(s site) { s.warn(api.DevicesRejected, api.Subject{Device: "valve-3", User: "valve"}, 1) },
 			"valve-3 is rejected. Stored messages are safe.", "warning DEVICES_REJECTED; !...."},
 		"about gateways that do not exist": {func(s site) { s.warn(api.DiskFailing, about("x", "y"), 1) },

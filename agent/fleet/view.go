@@ -96,6 +96,8 @@ type Gateway struct {
 	EmptySeconds float64      `json:"empty_seconds"`          // as in Sums
 	Buffer       Buffer       `json:"buffer"`
 	Report       *api.Report  `json:"report"` // nil if none has arrived yet
+
+	succession succession // set by disambiguateNames
 }
 
 // conditions lists the values of Gateway.Condition.

@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"cistern/agent/api"
-	"cistern/agent/health/digest"
 	"cistern/gossip/base/fault"
 )
 
@@ -42,13 +41,7 @@ func (r *Reporter) Dismiss(ctx context.Context, req api.DismissRequest) (api.Dis
 
 // dismissLocal handles api.DismissLocal.
 func (r *Reporter) dismissLocal(_ context.Context, req api.DismissRequest) (response api.DismissResponse, err error) {
-	d := r.Status()
-	doubts := digest.Doubts(d)
-	response.Warnings = slices.DeleteFunc(d.Health, func(w api.ActiveWarning) bool {
-		// This doubt shares its code with notes that can't be dismissed.
-		isSwitch := func(d api.Doubt) bool { return d.Cause == api.DoubtClusterSwitched && d.Detail == w.Detail }
-		return !w.Code.Definition().Dismissible && !slices.ContainsFunc(doubts, isSwitch)
-	})
+	response.Warnings = slices.DeleteFunc(r.Status().Health, func(w api.ActiveWarning) bool { return !w.Code.Definition().Dismissible })
 	if req.DryRun {
 		return response, nil
 	}

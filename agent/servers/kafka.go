@@ -6,7 +6,6 @@ import (
 	"net/netip"
 
 	"cistern/agent/admin/audit"
-	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/kafka/broker"
 	"cistern/bridge/kafka/group"
 	"cistern/gossip/metadata"
@@ -24,7 +23,7 @@ func (s *Servers) newKafkaConfig() broker.Config {
 		Self:         s.nodeID,
 		Logs:         func(p metadata.PartitionID) (broker.Log, error) { return s.Site.Logs.Open(p) },
 		Interest:     s.Interest,
-		Shaper:       rebatch.New(rebatch.Config{BootAt: s.Time.BootAt}),
+		Shaper:       s.Time.Shaper(),
 		Leader:       s.Site.Forward,
 		Disk:         s.DiskQuota,
 		Producers:    s.Site.Replicas.Producers,

@@ -125,14 +125,8 @@ func (u *Upstream) timeBefore(log *segstore.Log, offset int64) time.Time {
 	if deleted, ok := log.DeletedBefore(); ok && offset == log.StartOffset() {
 		return deleted.UTC().Truncate(time.Millisecond)
 	}
-	stored := u.lastDrained.get(log.Partition(), offset, func() time.Time {
-		if age, ok := log.Age(offset - 1); ok {
-			return time.Now().Add(-age)
-		}
-		return time.Time{}
-	})
-	if stored.IsZero() {
-		return stored
+	if age, ok := u.lastDrained.age(log, offset-1); ok {
+		return time.Now().Add(-age).UTC().Truncate(time.Millisecond)
 	}
-	return time.Now().Add(-time.Since(stored)).UTC().Truncate(time.Millisecond) // the clock may have been set since
+	return time.Time{}
 }

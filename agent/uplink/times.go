@@ -9,8 +9,6 @@ import (
 	"cistern/segstore/batch"
 )
 
-// This file dates the records that the status and the requests describe.
-
 // timeCache holds the time of one record for each partition, so that the status of an idle log reads nothing.
 type timeCache struct{ byPartition sync.Map }
 
@@ -24,14 +22,19 @@ type cachedTime struct {
 // redateInterval is how often an undated record is read again, since its time may have become known.
 const redateInterval = 5 * time.Second
 
-// get calls read only if the offset has changed, or the last result was zero.
-func (c *timeCache) get(p metadata.PartitionID, offset int64, read func() time.Time) time.Time {
-	t, _ := c.getDated(p, offset, func() (time.Time, bool) { return read(), false })
-	return t
+// age returns for how long the record at an offset has been stored, or false if that is unknown.
+func (c *timeCache) age(log *segstore.Log, offset int64) (time.Duration, bool) {
+	stored, _ := c.get(log.Partition(), offset, func() (time.Time, bool) {
+		if age, ok := log.Age(offset); ok {
+			return time.Now().Add(-age), false // on the monotonic clock
+		}
+		return time.Time{}, false
+	})
+	return time.Since(stored), !stored.IsZero()
 }
 
-// getDated is get for a time that may be undated.
-func (c *timeCache) getDated(p metadata.PartitionID, offset int64, read func() (time.Time, bool)) (t time.Time, isUndated bool) {
+// get calls read only if the offset has changed, or the last result was zero or undated.
+func (c *timeCache) get(p metadata.PartitionID, offset int64, read func() (time.Time, bool)) (t time.Time, isUndated bool) {
 	value, _ := c.byPartition.Load(p)
 	if known, ok := value.(cachedTime); ok && known.offset == offset {
 		if !known.isUndated || time.Since(known.readAt) < redateInterval {
@@ -52,7 +55,7 @@ func (u *Upstream) recordTime(log *segstore.Log, offset int64) time.Time {
 }
 
 func (u *Upstream) dateRecord(log *segstore.Log, offset int64) (t time.Time, isUndated bool) {
-	return u.ages.getDated(log.Partition(), offset, func() (time.Time, bool) {
+	return u.ages.get(log.Partition(), offset, func() (time.Time, bool) {
 		h, ok := u.correctedHeader(log, offset)
 		if !ok {
 			return time.Time{}, false
@@ -68,13 +71,7 @@ func (u *Upstream) recordAge(log *segstore.Log, offset int64) (time.Duration, bo
 	if at, isUndated := u.dateRecord(log, offset); isKnown && !isUndated {
 		return max(0, now.Sub(at)), !at.IsZero()
 	}
-	stored := u.oldestStored.get(log.Partition(), offset, func() time.Time {
-		if age, ok := log.Age(offset); ok {
-			return time.Now().Add(-age) // on the monotonic clock
-		}
-		return time.Time{}
-	})
-	return time.Since(stored), !stored.IsZero()
+	return u.oldestStored.age(log, offset)
 }
 
 // batchTimes returns the times of the first and last record in the batch that contains offset, or zero times

@@ -34,7 +34,7 @@ import (
 //	report NAMES          has them report, as they do every two minutes
 //	stop NAME             has it report its shutdown
 //	kill NAME             tells the other gateways that it is dead
-//	replace NAME          gives a standalone gateway an empty disk
+//	replace NAME [AGE]    gives it an empty disk, with which it claims to have started AGE ago
 //	delete KEY            produces a tombstone
 //	wait DURATION         lets time pass
 //	ask NAME [UNTIL]      prints NAME's status, and the results of `cistern fleet` and `cistern verify`
@@ -83,6 +83,7 @@ type world struct {
 type gateway struct {
 	name           string
 	disk           int
+	started        time.Time
 	isOld, isThere bool
 	status         *api.Document
 }
@@ -93,7 +94,7 @@ func (w *world) run(line string) {
 	switch command {
 	case "site":
 		for name := range strings.SplitSeq(first, ",") {
-			w.gateways = append(w.gateways, &gateway{name: name, disk: 1, isThere: true})
+			w.gateways = append(w.gateways, &gateway{name: name, disk: 1, started: w.now.Add(-time.Hour), isThere: true})
 		}
 		w.run("heal " + first)
 	case "kafka":
@@ -140,6 +141,7 @@ func (w *world) runOn(g *gateway, command, argument string) {
 		w.leave(g, api.MemberDead)
 	case "replace":
 		g.disk++
+		g.started = w.now.Add(-w.duration(cmp.Or(argument, "0s")))
 		g.isThere = true
 		g.status = w.healthy(g)
 	case "ask":
@@ -163,7 +165,7 @@ func (w *world) duration(text string) time.Duration {
 
 func (w *world) healthy(self *gateway) *api.Document {
 	d := &api.Document{
-		Gateway: api.Gateway{Site: "plant", Name: self.name, ID: fmt.Sprint(self.disk), UptimeSeconds: 3600},
+		Gateway: api.Gateway{Site: "plant", Name: self.name, ID: fmt.Sprint(self.disk), Started: self.started, UptimeSeconds: 3600},
 		Uplink:  status.Uplink{State: status.UplinkUp, Kind: "kafka"},
 		Storage: api.Storage{CapacityBytes: 1 << 30},
 		Streams: []api.Stream{{Name: "mqtt", Partitions: make([]api.Partition, 1)}},

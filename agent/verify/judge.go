@@ -53,7 +53,10 @@ func (v *verifier) judgeRecords(b *branch, forked bool, sorted []*branch) {
 	s.Records += b.records
 	s.Replayed += b.replays
 	if a == nil && (s.UpTo.IsZero() || b.earliest < s.UpTo.UnixMilli()) {
-		s.addUnknown(b.log.name, "no status report lists this log, so only its duplicates can be found")
+		f := s.addUnknown(b.log.name, "no status report lists this log, so only its duplicates can be found")
+		if last := (edge{time: b.latest + 1}).asTime(); last.After(f.Until) { // --since must be later to exclude it
+			f.Until = last
+		}
 	}
 	for _, d := range b.duplicates {
 		s.Findings = append(s.Findings, d.finding(Duplicated, b.log.name, ""))

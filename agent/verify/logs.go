@@ -66,7 +66,7 @@ type branch struct {
 
 	// The same, within the time range.
 	records, replays int64
-	earliest         int64 // timestamp
+	earliest, latest int64 // timestamps
 	duplicates       tally
 	late, lateInLog  tally // after a higher offset of the branch, and of any branch
 }
@@ -247,6 +247,7 @@ func (p *pass) addOriginal(offset int64, e edge, inRange bool) {
 	}
 	b.records++
 	b.earliest = min(b.earliest, e.time)
+	b.latest = max(b.latest, e.time)
 	if isLateInLog && b.log.isOrdered(offset) {
 		b.lateInLog.add(offset, e)
 		if isLate {

@@ -83,8 +83,8 @@ type Site struct {
 	fleet.Completeness
 	Findings []Finding `json:"findings"`
 
-	unknowns           map[[2]string]bool // the logs and reasons that addUnknown has added
-	deletedDeadLetters int64              // those that no finding has been attributed to yet
+	unknowns           map[[2]string]int // the indexes of the findings that addUnknown has added, by log and reason
+	deletedDeadLetters int64             // those that no finding has been attributed to yet
 }
 
 // Kind is the kind of a Finding.
@@ -179,7 +179,7 @@ func (v *verifier) isSelected(site string) bool { return v.Site == "" || v.Site 
 
 func (v *verifier) site(name string) *Site {
 	if v.sites[name] == nil {
-		v.sites[name] = &Site{Name: name, Findings: []Finding{}, Completeness: fleet.Completeness{Note: "no reports"}, unknowns: map[[2]string]bool{}}
+		v.sites[name] = &Site{Name: name, Findings: []Finding{}, Completeness: fleet.Completeness{Note: "no reports"}, unknowns: map[[2]string]int{}}
 	}
 	return v.sites[name]
 }
@@ -224,12 +224,15 @@ func (v *verifier) result() *Result {
 	return r
 }
 
-// addUnknown adds a finding about a whole log, or about the site if log is "".
-func (s *Site) addUnknown(log, reason string) {
-	if key := [2]string{log, reason}; !s.unknowns[key] {
-		s.unknowns[key] = true
+// addUnknown adds a finding about a whole log, or about the site if log is "", unless the site has it. The result is valid
+// until the next finding is added.
+func (s *Site) addUnknown(log, reason string) *Finding {
+	key := [2]string{log, reason}
+	if _, isKnown := s.unknowns[key]; !isKnown {
+		s.unknowns[key] = len(s.Findings)
 		s.Findings = append(s.Findings, Finding{Kind: Unknown, Log: log, Reason: reason})
 	}
+	return &s.Findings[s.unknowns[key]]
 }
 
 // addDoubts adds a finding for each of the site's doubts that may concern records before until, and reports whether

@@ -123,7 +123,7 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 			return err
 		}
 	}
-	c.s.roster.Publish(c.listed.Load(), p.Topic, p.Payload, c.clock.lastRead)
+	c.s.roster.Publish(c.listed.Load(), p.Topic)
 	c.activity.count++
 	c.activity.levels |= 1 << p.QoS
 	c.s.count.received[p.QoS].Inc()
@@ -311,6 +311,7 @@ func (c *conn) toRecord(d *destination, p *packet.Publish) *batch.Record {
 	}
 	m := &c.scratch.mapper
 	r := m.ToRecord(p, &opts, c.clock.lastRead)
+	c.listed.Load().SetFingerprint(p.Topic, p.Payload, c.clock.lastRead)
 	if m.Dropped > 0 {
 		c.s.count.reservedNames.Add(m.Dropped)
 	}

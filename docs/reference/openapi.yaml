@@ -385,6 +385,7 @@ components:
         - UNDER_REPLICATED
         - TASK_FAILED
         - DEAD_LETTERS
+        - CLUSTER_SWITCHED
         - FALLING_BEHIND
         - DRAIN_PAUSED
         - HARDWARE_STRESSED
@@ -498,7 +499,7 @@ components:
         has_rejected:
           type: boolean
         lacks_earlier:
-          description: These say whether Report.Doubts has the causes cluster_replaced, rejected and dead_letters.
+          description: These say whether Report.Doubts has the causes cluster_replaced, rejected and dead_letters. Version 0.10.0 has only them.
           type: boolean
         logs:
           description: of all logs that have ever had a record

@@ -31,6 +31,7 @@ const (
 
 var (
 	errSearchTime = errors.New("the search took too long")
+	errUnknown    = errors.New("the device's messages on some topics were rejected, or received by version 0.10.0")
 	errStale      = errors.New("a gateway that went down may have received later ones")
 )
 
@@ -75,9 +76,10 @@ func (b *Browser) lastMessage(ctx context.Context, ranges []*tail.Range, d *stat
 		}
 	}
 	if f.Topic == "" {
-		return nil, nil
+		return nil, errUnknown
 	}
-	if step := clockStep(d); step.Abs() > maxDrift {
+	// With more topics, the last message may have no fingerprint.
+	if step := clockStep(d); step.Abs() > maxDrift && !d.MoreTopics {
 		if m, _ := b.find(ctx, ranges, f, f.Time.Add(step-maxDrift)); m != nil {
 			return m, nil
 		}

@@ -370,7 +370,7 @@ func TestLatest(t *testing.T) {
 		time.Sleep(time.Hour)
 		s.retained["a/b"] = &record.Message{Topic: "a/b", Payload: []byte("retained"), Time: time.Now()}
 		s.retained["status"] = &record.Message{Topic: "status", Payload: []byte("offline"), Time: time.Now(), Client: "press"}
-		s.checkLatest(d, nil, "a/b=own long="+strings.Repeat("x", latestBytes)+" status=offline")
+		s.checkLatest(d, nil, "a/b=own long="+strings.Repeat("x", latestBytes)+" status=offline"+errUnknown.Error())
 		s.checkLatest(d, prefixViewer("a/"), "a/b=own")
 		d.PublishedStale = true
 		s.checkLatest(d, prefixViewer("a/"), "a/b=own"+errStale.Error())

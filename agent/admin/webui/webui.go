@@ -107,7 +107,7 @@ func withPolicy(h http.Handler) http.Handler {
 	})
 }
 
-// plotLibrary is embedded and served with gzip, which every browser accepts. That keeps 29 kB out of the binary.
+// plotLibrary is embedded and served with gzip, which every browser accepts. That keeps the binary smaller.
 const plotLibrary = "uplot/uPlot.iife.min.js"
 
 // static serves the UI's files. Browsers cache them until the binary contains different ones.

@@ -146,9 +146,6 @@ func (all *doubts) addPreviousCluster(d *api.Document) {
 	if stored > 0 {
 		fix = fmt.Sprintf("To send the %s still stored, run `cistern drain replay --records %s`.", records(stored), api.PreviousCluster)
 	}
-	if doubt.Cause == api.DoubtClusterSwitched { // the hint of its note does not say so
-		fix += " To call the site complete without them, run `cistern dismiss`."
-	}
 	all.add(doubt, "Kafka has a new cluster ID, so it lacks up to %s that went to the previous cluster, unless they were copied. %s This concerns %s.",
 		records(doubt.Records), fix, human.Names(ranges))
 }

@@ -32,21 +32,14 @@ const (
 	keepDisplacedFor   = time.Minute // see Roster.displace
 )
 
-// Publish records a message, whose record gets the timestamp at. Calls for one connection must not be concurrent,
-// which lets it skip the lock for most messages of a busy client.
-func (r *Roster) Publish(e *Entry, topic, payload []byte, at time.Time) {
+// Publish records a message. Calls for one connection must not be concurrent, which lets it skip the lock for
+// most messages of a busy client.
+func (r *Roster) Publish(e *Entry, topic []byte) {
 	now := r.now()
 	isDue := !e.hasPublished || now-e.noted >= publishedPrecision
-	if isDue || e.changesTopics(topic) { // until its first message, inherit may change the topics
-		r.note(e, topic, now, isDue)
+	if !isDue && !e.changesTopics(topic) { // until its first message, inherit may change the topics
+		return
 	}
-	if i := e.ownIndex(topic); i >= 0 {
-		e.Fingerprints[i].set(at, payload)
-	}
-}
-
-// note is the part of Publish that needs the lock. isDue says that Published is no longer precise.
-func (r *Roster) note(e *Entry, topic []byte, now time.Duration, isDue bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	changesTopics := e.changesTopics(topic)

@@ -217,7 +217,7 @@ func TestFileIsRarelyWritten(t *testing.T) {
 		}
 		check("no devices", 0, 0, func() {})
 		e := sensor(s.a, "press")
-		check("steady messages", hours, hours+1, func() { s.a.Publish(e, []byte("press"), nil, time.Now()) })
+		check("steady messages", hours, hours+1, func() { s.a.Publish(e, []byte("press")) })
 		s.pass(2 * saveInterval)
 		check("no messages", 0, 0, func() {})
 		n := 0
@@ -277,7 +277,7 @@ func TestRollingRestartKeepsActivity(t *testing.T) {
 			e := sensor(s.a, "boiler")
 			for range minPauses {
 				s.pass(step)
-				s.a.Publish(e, []byte("boiler"), nil, time.Now())
+				s.a.Publish(e, []byte("boiler"))
 			}
 			s.pass(step)
 			for i := range 3 * len(threeNodes) {

@@ -8,12 +8,16 @@ import (
 	"cistern/bridge/status"
 )
 
-// fingerprint is the time and the checksum of a status.Fingerprint in one word, so that Publish can set it
+// fingerprint is the time and the checksum of a status.Fingerprint in one word, so that it can be set
 // without the lock. It is 0 until then. The time is in Unix milliseconds, which fit until the year 2109.
 type fingerprint struct{ word atomic.Uint64 }
 
-func (f *fingerprint) set(at time.Time, payload []byte) {
-	f.word.Store(uint64(at.UnixMilli())<<status.ChecksumBits | uint64(status.Checksum(payload)))
+// SetFingerprint notes that a message becomes a record with the timestamp at. It follows Roster.Publish, on the same
+// goroutine, unless the message is rejected or a retransmission.
+func (e *Entry) SetFingerprint(topic, payload []byte, at time.Time) {
+	if i := e.ownIndex(topic); i >= 0 {
+		e.Fingerprints[i].word.Store(uint64(at.UnixMilli())<<status.ChecksumBits | uint64(status.Checksum(payload)))
+	}
 }
 
 // MarshalJSON implements json.Marshaler.

@@ -38,7 +38,7 @@ func (r *Roster) restore(s saved) {
 	defer r.mu.Unlock()
 	for _, e := range s.Entries {
 		if e.Connected {
-			e.presumeEnded(s.Now, 0, e.Gateway+" went down")
+			e.presumeEnded(s.Now, 0, e.Gateway+" went down: at this time or later") // s may be from minutes before a crash
 		}
 		if s.AtStop && !e.Restored && e.away(s.Now) < reconnectGrace { // probably by the stop
 			e.Presumed = true

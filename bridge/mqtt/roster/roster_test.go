@@ -84,7 +84,7 @@ func sensor(r *Roster, id string) *Entry { return publisher(r, id, id) }
 
 func publisher(r *Roster, id, topic string) *Entry {
 	e := subscriber(r, id)
-	r.Publish(e, []byte(topic), nil, time.Now())
+	r.Publish(e, []byte(topic))
 	return e
 }
 
@@ -464,14 +464,14 @@ func TestTopicsOfAClient(t *testing.T) {
 	r := New("a")
 	e := publisher(r, "press", strings.Repeat("x", maxTopicBytes+1))
 	for _, topic := range strings.Fields("a b a c d e f g h i") {
-		r.Publish(e, []byte(topic), nil, time.Now())
+		r.Publish(e, []byte(topic))
 	}
 	if got, want := strings.Join(r.Describe(e).Topics, " "), "a b c d e f g h"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	r.Disconnect(e, lost)
 	e = publisher(r, "press", "c")
-	r.Publish(e, []byte("new"), nil, time.Now())
+	r.Publish(e, []byte("new"))
 	if d, want := r.Describe(e), "c new a b d e f g"; strings.Join(d.Topics, " ") != want || !d.MoreTopics {
 		t.Errorf("after a reconnect: got %q and more: %t, want %q and more", d.Topics, d.MoreTopics, want)
 	}
@@ -484,7 +484,8 @@ func TestFingerprints(t *testing.T) {
 	for _, connection := range [][]string{{"a=1", "b=2", "c=3"}, {"b=4", "d=5", "b=6"}} {
 		e := r.Connect(Client{ID: "press", HasWill: true})
 		for _, message := range connection {
-			r.Publish(e, []byte(message[:1]), []byte(message[2:]), at)
+			r.Publish(e, []byte(message[:1]))
+			e.SetFingerprint([]byte(message[:1]), []byte(message[2:]), at)
 		}
 		r.Disconnect(e, lost)
 	}
@@ -508,7 +509,7 @@ func TestLastMessage(t *testing.T) {
 	send := func(s *site, e *Entry, pauses ...time.Duration) {
 		for _, pause := range pauses {
 			s.pass(pause)
-			s.a.Publish(e, []byte("press"), nil, time.Now())
+			s.a.Publish(e, []byte("press"))
 		}
 	}
 	wantSilent := func(s *site, e *Entry, after time.Duration, want bool) {

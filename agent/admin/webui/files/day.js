@@ -55,5 +55,5 @@ async function getHistory() {
 function draw() {
   const chosen = [...ranges].find(button => button.value === choice('traffic'))?.value ?? ''
   for (const button of ranges) button.ariaPressed = button.value === chosen
-  plot(section.querySelector('figure'), history, Number(chosen), latest.total.backlog, latest.gateway ? 'now' : 'last report')
+  plot(section.querySelector('figure'), history, Number(chosen), latest.total.backlog, latest.gateway ? 'now' : 'recent average')
 }

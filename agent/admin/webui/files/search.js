@@ -7,7 +7,8 @@ import {get} from './server.js'
 export async function findTopic(search, tree, isWanted) {
   const all = nodes(tree), topics = all.filter(node => node.last).map(node => node.path)
   if (topics.includes(search)) return search
-  const isComplete = !(tree.since || tree.omitted || tree.problem) && all.every(node => !node.more)
+  const isIndexPartial = tree.since || tree.omitted || tree.problem
+  const isComplete = !isIndexPartial && all.every(node => !node.more)
   const mayBeName = search && !/[+#]/.test(search)
   if (!isComplete && mayBeName && await isStored(search, isWanted)) return search
   return tree.topics === 1 ? topics[0] : undefined

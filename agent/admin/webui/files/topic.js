@@ -88,7 +88,8 @@ async function read(messages) {
     if (messages !== running) return
     draw()
   }
-  const widens = isLoading && messages.range.isDefault && !messages.count && !messages.problem
+  const isEmpty = !messages.count && !messages.problem
+  const widens = isLoading && messages.range.isDefault && isEmpty
   if (widens && wider(messages.range)) return start(messages.topic, wider(messages.range))
   shown = messages
   isLoading = false
