@@ -460,18 +460,12 @@ func (t *tail) emitBatch(l *Range, h *batch.Header, b []byte) error {
 
 // selects reports whether the tail emits a record of l. isUndated is as for [Record].
 func (t *tail) selects(l *Range, r *batch.Record, isUndated bool) bool {
-	return t.matches(r) && !t.isInternal(l.Partition.Stream, r) && t.period.includes(l, r, isUndated)
+	return t.matches(r) && !isInternal(l.Partition.Stream, r) && t.period.includes(l, r, isUndated)
 }
 
-// isInternal reports whether a record is the downlink's bookkeeping rather than a message.
-func (t *tail) isInternal(stream string, r *batch.Record) bool {
-	switch metadata.Origin(stream) {
-	case metadata.CommandsStream:
-		return bytes.HasPrefix(record.TopicBytes(r), []byte("$")) // control records and admin requests
-	case metadata.ReceiptsStream:
-		return t.viewer != nil // receipts go to Kafka, but are not in the web UI's topics
-	}
-	return false
+// isInternal reports whether a record is one of the downlink's control records or admin requests, rather than a message.
+func isInternal(stream string, r *batch.Record) bool {
+	return metadata.Origin(stream) == metadata.CommandsStream && bytes.HasPrefix(record.TopicBytes(r), []byte("$"))
 }
 
 // matches reports whether a record's topic matches the filter, and the viewer may read it.

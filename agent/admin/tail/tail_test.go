@@ -118,10 +118,6 @@ func TestTailOfUnavailablePartition(t *testing.T) {
 	}
 }
 
-type anyViewer struct{}
-
-func (anyViewer) MayReceive(string) bool { return true }
-
 func TestInternalRecordsAreOmitted(t *testing.T) {
 	logs := map[string]*siteLog{}
 	image := &metadata.Image{Index: 1, Streams: map[string]*metadata.StreamState{}}
@@ -144,7 +140,6 @@ func TestInternalRecordsAreOmitted(t *testing.T) {
 	}{
 		"all":          {api.TailQuery{Beginning: true}, []string{"cmd/press", "cistern-receipts/site/1", "$key of a Kafka client"}},
 		"last command": {api.TailQuery{Stream: metadata.CommandsStream, Last: 1}, []string{"cmd/press"}},
-		"web UI":       {api.TailQuery{Beginning: true, Viewer: anyViewer{}}, []string{"cmd/press"}},
 	} {
 		test.q.Filter = "#"
 		var got []string
