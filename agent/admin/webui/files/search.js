@@ -3,7 +3,7 @@
 import {get} from './server.js'
 
 // findTopic returns the topic that a search names, or else the only one that it matches, or else undefined. tree is the
-// server's response to the search. It gives up when isWanted returns false.
+// server's response to the search. It stops when isWanted returns false.
 export async function findTopic(search, tree, isWanted) {
   const all = nodes(tree), topics = all.filter(node => node.last).map(node => node.path)
   if (topics.includes(search)) return search
