@@ -178,7 +178,7 @@ func TestVerifyDeadLetters(t *testing.T) {
 	for _, size := range []int{20, 20_000, 20} {
 		s.store(0, "a", 2, size)
 	}
-	s.wantVerified("unknown: 4 records; 2 unknown in mqtt/0 2-3")
+	s.wantVerified("unknown: 4 records; 2 unknown in mqtt/0 2-3; unknown") // the last is the site's own doubt
 	_, err := admin(t, s.broker).AlterTopicConfigs(await.Context(t), []kadm.AlterConfig{{Name: limit, Value: kadm.StringPtr("50000")}}, s.name)
 	must(t, err)
 	s.run("cistern drain retry")
