@@ -42,7 +42,7 @@ func noteOf(d *api.Doubt) string {
 	case d.Cause == api.DoubtClusterReplaced, d.Cause == api.DoubtClusterSwitched:
 		return "earlier records went to a previous Kafka cluster"
 	case d.Cause == api.DoubtStarting:
-		return "the site is starting"
+		return "the site was starting"
 	case d.Certain:
 		return "records were lost"
 	}

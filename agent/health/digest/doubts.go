@@ -113,10 +113,11 @@ const maxStartSeconds = 60
 // addUnknownReplicas adds the cases in which the site's metadata can't say where the records are.
 func (all *doubts) addUnknownReplicas(d *api.Document) {
 	// After a crash, a gateway has only Raft's last snapshot, which lacks the later losses.
-	mayBeOutdated := d.Site.HasNoQuorum() || d.Site.WaitsFor != ""
+	hasRegistered := cmp.Or(d.Site.Self(), new(api.Member)).Meta.Incarnation > 0
+	mayBeOutdated := !hasRegistered && (d.Site.HasNoQuorum() || d.Site.WaitsFor != "")
 	hasJustStarted := d.Gateway.UptimeSeconds < maxStartSeconds
 	if mayBeOutdated && hasJustStarted && len(d.Site.Members) > 1 {
-		all.add(api.Doubt{Cause: api.DoubtStarting}, "The gateways have just started, and may not know of earlier losses yet.")
+		all.add(api.Doubt{Cause: api.DoubtStarting}, "The gateways reported just after their start, when they may not have known of earlier losses.")
 	}
 	for s, p := range d.Partitions() {
 		if !s.SiteOnly && needsCopies(s, p) && len(p.ISR)+len(p.ELR) == 0 {

@@ -212,6 +212,11 @@ func (w *walk) isTrue(f verify.Finding, a audit) bool {
 	if f.Warning == api.DiskMissing {
 		return w.hasSilentGateway()
 	}
+	if f.Warning == api.PartitionLeaderless || strings.Contains(f.Reason, "just after their start") { // no warning, or not at once
+		return w.anyReport(func(r *api.Report) bool {
+			return slices.ContainsFunc(r.Doubts, func(d api.Doubt) bool { return d.Detail == f.Reason })
+		})
+	}
 	if f.Warning != "" {
 		return w.anyReport(func(r *api.Report) bool {
 			return slices.ContainsFunc(r.Warnings, func(a api.ActiveWarning) bool { return a.Code == f.Warning })
