@@ -110,19 +110,12 @@ func (all *doubts) addSiteLosses(losses []metadata.Loss) {
 // that stay away for longer hold "complete up to" back themselves, by their silence.
 const maxStartSeconds = 60
 
-// isStarting reports whether a gateway in a site may not have replayed the site's metadata yet. After a crash it has only
-// Raft's last snapshot, which lacks the later losses.
-func isStarting(d *api.Document) bool {
-	if d.Gateway.UptimeSeconds >= maxStartSeconds || len(d.Site.Members) <= 1 {
-		return false
-	}
-	isWaiting := d.Site.HasNoQuorum() || d.Site.WaitsFor != ""
-	return isWaiting && cmp.Or(d.Site.Self(), new(api.Member)).Meta.Incarnation == 0 // it has not registered since its start
-}
-
 // addUnknownReplicas adds the cases in which the site's metadata can't say where the records are.
 func (all *doubts) addUnknownReplicas(d *api.Document) {
-	if isStarting(d) {
+	// After a crash, a gateway has only Raft's last snapshot, which lacks the later losses.
+	mayBeOutdated := d.Site.HasNoQuorum() || d.Site.WaitsFor != ""
+	hasJustStarted := d.Gateway.UptimeSeconds < maxStartSeconds
+	if mayBeOutdated && hasJustStarted && len(d.Site.Members) > 1 {
 		all.add(api.Doubt{Cause: api.DoubtStarting}, "The gateways reported just after their start, when they may not have known of earlier losses.")
 	}
 	for s, p := range d.Partitions() {

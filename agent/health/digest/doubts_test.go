@@ -33,15 +33,3 @@ func TestManyDoubtsFitInAReport(t *testing.T) {
 		t.Errorf("got %d doubts in %d bytes, want at most %d in %d", len(r.Doubts), len(value), api.MaxReportDoubts, room/2)
 	}
 }
-
-// A gateway that has registered has replayed the site's metadata, even if it loses its quorum a moment later.
-func TestStartingEndsWithRegistration(t *testing.T) {
-	d := &api.Document{Site: &api.Site{Formed: true, Members: []api.Member{{Name: "a", Self: true}, {Name: "b"}}}}
-	if got := Doubts(d); !api.HasDoubt(got, api.DoubtStarting) {
-		t.Errorf("before the registration: got %+v, want a doubt", got)
-	}
-	d.Site.Members[0].Meta.Incarnation = 7
-	if got := Doubts(d); len(got) > 0 {
-		t.Errorf("after the registration: got %+v, want none", got)
-	}
-}
