@@ -213,3 +213,9 @@ func covers(wide, narrow string) bool {
 		narrow = restNarrow
 	}
 }
+
+// CheckTopic returns an error unless text is a valid rule without the word "topic", such as "plant/#" or "read weather/#".
+func CheckTopic(text string) error {
+	_, err := parseRule(text)
+	return err
+}

@@ -18,8 +18,8 @@
 //
 //	name:$7$iterations$base64(salt)$base64(PBKDF2-HMAC-SHA512(password, salt))
 //
-// An additional field holds the SCRAM keys (see scramPrefix), and the name of each removed user is kept in a
-// comment (see [userlist.Removed]). Mosquitto ignores both. Hashes from Mosquitto 1.6 ($6$) and 2.1
+// Additional fields hold the user's topics and SCRAM keys (see topicsPrefix and scramPrefix), and the name of each
+// removed user is kept in a comment (see [userlist.Removed]). Mosquitto ignores them all. Hashes from Mosquitto 1.6 ($6$) and 2.1
 // ($argon2id$) are also supported. Invalid lines are reported and ignored.
 //
 // # Checking passwords

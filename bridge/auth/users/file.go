@@ -92,7 +92,7 @@ func (f *File) add(text string) (l badLine) {
 	}
 	l.user = name
 	text, _, _ = strings.Cut(rest, ":") // Mosquitto also ignores additional fields
-	if strings.HasPrefix(rest[len(text):], scramPrefix) {
+	if more := rest[len(text):]; strings.HasPrefix(more, scramPrefix) || strings.HasPrefix(more, topicsPrefix) {
 		text = rest
 	}
 	h, err := parseHash(strings.TrimSpace(text))

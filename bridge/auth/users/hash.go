@@ -104,7 +104,8 @@ var (
 // parseHash parses a hash created by `cistern user add` or any version of mosquitto_passwd. Its errors never
 // include text, which may be a plaintext password.
 func parseHash(text string) (h hash, err error) {
-	fields := strings.Split(withoutSCRAM(text), "$")
+	password, _ := cutTopics(text)
+	fields := strings.Split(withoutSCRAM(password), "$")
 	if len(fields) < 4 || fields[0] != "" {
 		return h, errFormat
 	}

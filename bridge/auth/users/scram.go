@@ -28,7 +28,8 @@ func withoutSCRAM(hash string) string {
 // scramSalt returns the salt and iteration count for the SCRAM keys of a hash. The salt is derived from the
 // $7$ hash, so the keys become invalid if someone edits the file and replaces only the hash.
 func (h hash) scramSalt() (salt []byte, count int) {
-	sum := sha256.Sum256([]byte(scramPrefix + withoutSCRAM(h.text)))
+	password, _ := cutTopics(h.text)
+	sum := sha256.Sum256([]byte(scramPrefix + withoutSCRAM(password)))
 	return sum[:saltBytes], max(h.iterations, minScramIterations)
 }
 

@@ -67,7 +67,8 @@ func (v *Verifier) Account(user string) auth.Account {
 	if text == "" || text == userlist.Removed {
 		return auth.Account{Removed: text == userlist.Removed}
 	}
-	return auth.Account{PasswordID: maphash.String(passwordSeed, text) | 1}
+	password, _ := cutTopics(text) // other topics are no reason to disconnect
+	return auth.Account{PasswordID: maphash.String(passwordSeed, password) | 1}
 }
 
 var passwordSeed = maphash.MakeSeed()
