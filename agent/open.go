@@ -201,7 +201,7 @@ func (a *Agent) openBridges() (err error) {
 	a.bridges, err = bridges.New(bridges.Config{
 		File:        &a.config,
 		Credentials: &a.credentials,
-		ACL:         a.access.ACL(a.config.MQTT.ACLFile),
+		ACL:         a.access.ACL(),
 		Uplink:      a.upstream,
 		Site:        a.site,
 		Retained:    a.retained,

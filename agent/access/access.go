@@ -28,9 +28,10 @@ type Control struct {
 	Users    *users.Store
 	Verifier *users.Verifier
 
-	config *config.Config
-	acls   map[string]*acl.File // by path, see config.MQTT.ACLFiles
-	audit  *audit.Log
+	config       *config.Config
+	acl          *acl.File            // that of [mqtt], with the users' own topics; it need not have a file
+	listenerACLs map[string]*acl.File // by path
+	audit        *audit.Log
 }
 
 // Open loads the users and the ACLs. It returns an error if one of their files can't be used.
@@ -39,7 +40,7 @@ func Open(file *config.Config, s *site.Site, tables *streams.Tables, auditLog *a
 	if err != nil {
 		return nil, err
 	}
-	c := &Control{config: file, acls: acls, audit: auditLog}
+	c := &Control{config: file, listenerACLs: map[string]*acl.File{}, audit: auditLog}
 	c.Users, err = users.OpenStore(users.Config{
 		Data:          file.Gateway.Data,
 		PasswordFile:  file.MQTT.PasswordFile,
@@ -52,6 +53,12 @@ func Open(file *config.Config, s *site.Site, tables *streams.Tables, auditLog *a
 	}, tables.Open)
 	if err != nil {
 		return nil, err
+	}
+	c.acl = acl.OpenWithUsers(file.MQTT.ACLFile, userTopics{c.Users})
+	for _, l := range file.MQTT.Listeners {
+		if l.ACLFile != "" {
+			c.listenerACLs[l.ACLFile] = acls[l.ACLFile]
+		}
 	}
 	c.Verifier = users.NewVerifier(c.Users)
 	c.Verifier.OnBusy(process.ShareCPU)
@@ -73,13 +80,20 @@ func (c *Control) auditImport(set, removed []string) {
 	}
 }
 
-// ACL returns the ACL in a file that the config names, or nil if path is "".
-func (c *Control) ACL(path string) auth.Access {
-	if path == "" {
-		return nil
-	}
-	return c.acls[path]
+// userTopics implements acl.Users.
+type userTopics struct{ *users.Store }
+
+// Topics implements acl.Users. It reads the user once, so that both results are from the same moment.
+func (u userTopics) Topics(name string) (topics []string, exists bool) {
+	hash := u.Get(name)
+	return users.TopicsOf(hash), hash != "" && hash != userlist.Removed
 }
+
+// ACL returns the ACL of [mqtt], which includes the users' own topics.
+func (c *Control) ACL() auth.Access { return c.acl }
+
+// ListenerACL returns the ACL in a file that a listener names.
+func (c *Control) ListenerACL(path string) auth.Access { return c.listenerACLs[path] }
 
 // Account implements auth.Accounts.
 func (c *Control) Account(user string) auth.Account { return c.Verifier.Account(user) }
@@ -117,8 +131,8 @@ func OpenACLs(m *config.MQTT) (map[string]*acl.File, error) {
 
 // Revision implements auth.Accounts.
 func (c *Control) Revision() (sum uint64) {
-	sum = c.Users.Revision()
-	for _, acl := range c.acls {
+	sum = c.Users.Revision() + c.acl.Revision()
+	for _, acl := range c.listenerACLs {
 		sum += acl.Revision()
 	}
 	return sum
@@ -134,7 +148,7 @@ func (c *Control) Web(admitsClients func() bool) admin.WebAccess {
 	var paths []string
 	paths, w.NeedsAllACLs = m.WebUIACLs()
 	for _, path := range paths {
-		w.ACLs = append(w.ACLs, c.acls[path])
+		w.ACLs = append(w.ACLs, cmp.Or(c.listenerACLs[path], c.acl))
 	}
 	return w
 }

@@ -10,13 +10,11 @@ import (
 // describeAuth handles api.GetAuthInfo.
 func (c *Control) describeAuth(user string) *api.AuthInfo {
 	m := &c.config.MQTT
-	l := &api.AuthInfo{ACLFile: m.ACLFile, IsSiteACL: siteconfig.HasFile(c.config.Gateway.Data, m.ACLFile)}
-	if acl := c.acls[m.ACLFile]; acl != nil {
-		if err := acl.Problem(); err != nil {
-			l.ACLProblem = err.Error()
-		}
-		l.Rules, l.HasOwnRules = acl.RulesFor(user)
+	l := &api.AuthInfo{ACLFile: c.acl.Path(), IsSiteACL: siteconfig.HasFile(c.config.Gateway.Data, c.acl.Path())}
+	if err := c.acl.Problem(); err != nil {
+		l.ACLProblem = err.Error()
 	}
+	l.Rules, l.HasOwnRules = c.acl.RulesFor(user)
 	add := func(address string, anonymous bool, s *certs.Server) {
 		if s.CAFile != "" {
 			l.Certificate = append(l.Certificate, address)

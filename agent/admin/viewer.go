@@ -28,7 +28,8 @@ type WebAccess struct {
 	// LoginRequired hides messages, devices and actions from clients that have not logged in.
 	LoginRequired bool
 	// ACLs restrict the topics that a user may read to those that at least one of them allows, or all of them
-	// if NeedsAllACLs is set. Without any, there is no restriction, but nobody may act on a network address.
+	// if NeedsAllACLs is set. Those that leave the user unrestricted don't count. Without any, there is no restriction,
+	// but nobody may act on a network address.
 	ACLs         []*acl.File
 	NeedsAllACLs bool
 }
@@ -39,7 +40,7 @@ type viewer struct {
 	rejection   error              // why it may not see any messages; nil if it may
 	permissions []auth.Permissions // one for each ACL
 	needsAll    bool               // see WebAccess.NeedsAllACLs
-	lacksGrant  bool               // it uses a network address, and no ACL grants all topics to its user by name
+	lacksGrant  bool               // it uses a network address or has its own topics, and no ACL grants all topics to its user by name
 }
 
 // MayReceive implements api.Viewer.
@@ -61,13 +62,20 @@ func (v *viewer) mayAct() bool {
 }
 
 func (v *viewer) allows(check func(auth.Permissions) bool) bool {
-	switch {
-	case v.rejection != nil:
+	if v.rejection != nil {
 		return false
-	case v.needsAll || len(v.permissions) == 0:
-		return !slices.ContainsFunc(v.permissions, func(p auth.Permissions) bool { return !check(p) })
 	}
-	return slices.ContainsFunc(v.permissions, check)
+	isAllowed, isDenied := false, false
+	for _, p := range v.permissions {
+		switch {
+		case p.IsUnrestricted():
+		case check(p):
+			isAllowed = true
+		default:
+			isDenied = true
+		}
+	}
+	return !isDenied || (isAllowed && !v.needsAll)
 }
 
 // viewerKey is the context key for a *viewer.
@@ -122,7 +130,9 @@ func (s *Server) identify(clients audience, h http.Handler) http.Handler {
 		}
 		// Devices' passwords often cross the network in clear text, so what all users may do is not enough there. The
 		// listener's address decides, not the client's, which a proxy or a tunnel turns into a loopback address.
-		if clients == authenticated && !admission.IsLoopback(s.HTTP) {
+		isOnNetwork := clients == authenticated && !admission.IsLoopback(s.HTTP)
+		hasTopics := slices.ContainsFunc(s.Web.ACLs, func(file *acl.File) bool { return file.HasTopics(v.user) })
+		if isOnNetwork || hasTopics { // an application that needs all topics is no operator
 			v.lacksGrant = !slices.ContainsFunc(s.Web.ACLs, func(file *acl.File) bool { return file.GrantsAll(v.user) })
 		}
 		h.ServeHTTP(w, r.WithContext(ctx))

@@ -150,6 +150,8 @@ func (c *Config) NeedsAuthentication() bool {
 //
 // If there is no listener for passwords, nothing says which ACL fits. Then it returns all of them, and
 // needsAll is true: each must allow the access.
+//
+// The path "" stands for the ACL of [mqtt], which has the users' own topics even if there is no file.
 func (m *MQTT) WebUIACLs() (paths []string, needsAll bool) {
 	needsAll = true
 	for _, l := range m.Listeners {
@@ -157,12 +159,15 @@ func (m *MQTT) WebUIACLs() (paths []string, needsAll bool) {
 			continue
 		}
 		needsAll = false
-		if path := cmp.Or(l.ACLFile, m.ACLFile); path != "" && !l.SkipACL {
-			paths = append(paths, path)
+		if !l.SkipACL {
+			paths = append(paths, l.ACLFile)
 		}
 	}
 	if needsAll {
-		paths = m.ACLFiles()
+		paths = []string{""}
+		for _, l := range m.Listeners {
+			paths = append(paths, l.ACLFile)
+		}
 	}
 	slices.Sort(paths)
 	return slices.Compact(paths), needsAll

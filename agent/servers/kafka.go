@@ -31,7 +31,7 @@ func (s *Servers) newKafkaConfig() broker.Config {
 		Size:         s.replicaSize,
 
 		Accounts: s.Access,
-		Access:   s.Access.ACL(s.config.MQTT.ACLFile),
+		Access:   s.Access.ACL(),
 		Routes:   s.Routes.List,
 
 		Problems: s.Problems,

@@ -30,7 +30,7 @@ func (s *Servers) newMQTTConfig(version string) mqtt.Config {
 		ConnectionMemory: process.ConnectionMemory(),
 
 		Accounts:       s.Access,
-		Access:         s.Access.ACL(m.ACLFile),
+		Access:         s.Access.ACL(),
 		ListenerAccess: map[string]auth.Access{},
 
 		Routes:    s.Routes,
@@ -63,7 +63,7 @@ func (s *Servers) newMQTTConfig(version string) mqtt.Config {
 	}
 	for _, l := range m.Listeners {
 		if l.ACLFile != "" {
-			c.ListenerAccess[l.ACLFile] = s.Access.ACL(l.ACLFile)
+			c.ListenerAccess[l.ACLFile] = s.Access.ListenerACL(l.ACLFile)
 		}
 	}
 	return c

@@ -43,8 +43,15 @@ type Permissions interface {
 	MayPublishAll(filter string) bool
 	// IsEmpty reports whether the client has no access to any topic.
 	IsEmpty() bool
+	// IsUnrestricted reports whether no rules apply to the client at the moment, so that it may use every topic.
+	IsUnrestricted() bool
 }
 
 // MirrorTopic is a pseudo-topic in the ACL. A client that may write to it may copy records from another site,
 // with headers that only gateways set. It must be granted explicitly: the filter # does not match it.
 const MirrorTopic = "$kafka/mirror"
+
+// MayMirror reports whether a rule grants [MirrorTopic]. p may be nil.
+func MayMirror(p Permissions) bool {
+	return p != nil && p.MayPublish(MirrorTopic) && !p.IsUnrestricted()
+}

@@ -33,6 +33,7 @@ func (p userPermissions) MayReceive(topic string) bool {
 }
 
 func (userPermissions) MayReceiveAll(string, ...string) bool { return false }
+func (userPermissions) IsUnrestricted() bool                 { return false }
 func (p userPermissions) IsEmpty() bool                      { return p.user == "nobody" }
 func (userPermissions) MayPublishAll(string) bool            { return false }
 

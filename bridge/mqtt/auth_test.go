@@ -63,6 +63,7 @@ type allOrNothing struct {
 func (a allOrNothing) MayReceive(string) bool   { return !a.IsEmpty() }
 func (a allOrNothing) MaySubscribe(string) bool { return !a.IsEmpty() }
 
+func (allOrNothing) IsUnrestricted() bool { return false }
 func (a allOrNothing) IsEmpty() bool {
 	denied, _ := a.d.denied.Load(a.user)
 	return denied == true

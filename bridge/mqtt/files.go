@@ -13,15 +13,13 @@ import (
 func (s *Server) fileProblems(now time.Time) (list []problem.Problem) {
 	acls := []auth.Access{s.config.Access}
 	for _, path := range slices.Sorted(maps.Keys(s.config.ListenerAccess)) {
-		if a := s.config.ListenerAccess[path]; a != s.config.Access {
-			acls = append(acls, a)
-		}
+		acls = append(acls, s.config.ListenerAccess[path])
 	}
 	for _, a := range acls {
 		if a == nil {
 			continue
 		}
-		if err := a.Problem(); err != nil {
+		if err := a.Problem(); err != nil && !slices.ContainsFunc(list, func(p problem.Problem) bool { return p.Reason == err.Error() }) {
 			list = append(list, problem.Problem{Kind: problem.FileInvalid, Reason: err.Error()})
 		}
 	}

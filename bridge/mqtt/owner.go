@@ -78,6 +78,7 @@ func (noPermissions) MayReceive(string) bool               { return false }
 func (noPermissions) MayReceiveAll(string, ...string) bool { return false }
 func (noPermissions) MayPublishAll(string) bool            { return false }
 func (noPermissions) IsEmpty() bool                        { return true }
+func (noPermissions) IsUnrestricted() bool                 { return false }
 
 // hasNoPermissions reports whether the client is denied every topic.
 func (c *conn) hasNoPermissions() bool { return c.permissions != nil && c.permissions.IsEmpty() }
@@ -87,5 +88,5 @@ func (c *conn) mayMirror() bool {
 	if strings.HasPrefix(c.client, "$") || strings.HasPrefix(c.user, "$") { // with `pattern write %c/#` or %u, it would grant that to itself
 		return false
 	}
-	return c.permissions != nil && c.permissions.MayPublish(auth.MirrorTopic)
+	return auth.MayMirror(c.permissions)
 }

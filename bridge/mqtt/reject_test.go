@@ -42,6 +42,7 @@ type noSecrets struct{}
 func (noSecrets) Permissions(string, string) auth.Permissions { return noSecrets{} }
 func (noSecrets) Problem() error                              { return nil }
 func (noSecrets) MayPublish(topic string) bool                { return topic != "plant/secret" }
+func (noSecrets) IsUnrestricted() bool                        { return false }
 func (noSecrets) IsEmpty() bool                               { return false }
 func (noSecrets) MaySubscribe(string) bool                    { return true }
 func (noSecrets) MayReceive(string) bool                      { return true }

@@ -133,5 +133,6 @@ func (a *changingACL) MaySubscribe(string) bool                    { return true
 func (a *changingACL) MayReceive(string) bool                      { return a.checks.Add(1) != 2 }
 
 func (*changingACL) MayReceiveAll(string, ...string) bool { return true }
+func (*changingACL) IsUnrestricted() bool                 { return false }
 func (*changingACL) IsEmpty() bool                        { return false }
 func (*changingACL) MayPublishAll(string) bool            { return true }

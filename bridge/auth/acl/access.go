@@ -12,6 +12,9 @@
 // Precedence is the same as in Mosquitto. A deny rule for the client's user always blocks the topic, whereas
 // a deny pattern only overrides other patterns. A topic that no rule allows is denied.
 //
+// The topics that are stored with a user count like rules in its section; see [Users]. Without a file, such a user
+// may use only those, and all other clients are unrestricted.
+//
 // The file is reloaded when it changes, and the new rules apply to all connections immediately.
 //
 // A file with an invalid line grants nothing, because one such line can change the meaning of all the others.
@@ -26,6 +29,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"weak"
 
 	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/packet"
@@ -34,24 +38,51 @@ import (
 
 // File implements [auth.Access] with an ACL file.
 type File struct {
-	path  string
-	rules atomic.Pointer[rules]
+	rules    atomic.Pointer[rules]
+	accounts *accounts // nil if the topics of users don't apply
 
 	mu      sync.Mutex
+	path    string // "" for no file
 	watch   *textfile.Watch
-	loads   uint64 // number of times that the file was loaded
+	loads   uint64 // number of times that the rules were replaced
 	valid   *rules // the last valid rules, or nil
 	readErr error  // nil if the file could be read and is valid
 }
 
 var _ auth.Access = (*File)(nil)
 
-// Open reads an ACL file. All topics are denied until the file is readable and valid.
+// Open reads an ACL file. All topics are denied until the file is readable and valid. If path is "", all are allowed.
 func Open(path string) *File {
 	f := &File{path: path, watch: textfile.NewWatch(path)}
 	f.rules.Store(&rules{})
+	if path == "" {
+		f.rules.Store(noFile())
+	}
 	_ = f.refresh() // the error stays in f.readErr
 	return f
+}
+
+// OpenWithUsers is like [Open], and adds the topics of users. Existing permissions follow a change of those with the next call
+// of [File.Revision].
+func OpenWithUsers(path string, users Users) *File {
+	f := Open(path)
+	f.accounts = &accounts{users: users, onChange: f.renew, byName: map[string]weak.Pointer[account]{}}
+	return f
+}
+
+// renew makes all permissions read their user's topics again.
+func (f *File) renew() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.rules.Store(f.rules.Load().renewed())
+	f.loads++
+}
+
+// Path returns the path of the file, or "" if there is none.
+func (f *File) Path() string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.path
 }
 
 // Check validates the text of an ACL file. The error identifies the first invalid line.
@@ -64,6 +95,9 @@ func Check(path string, text []byte) error {
 func (f *File) refresh() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if f.path == "" {
+		return nil
+	}
 	changed, err := f.watch.Changed()
 	if changed {
 		var text []byte
@@ -101,6 +135,9 @@ func (f *File) Problem() error { return f.refresh() }
 // Revision returns a number that increases when the rules may have changed.
 func (f *File) Revision() uint64 {
 	_ = f.refresh() // Problem reports the error
+	if f.accounts != nil {
+		f.accounts.refresh()
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.loads
@@ -109,14 +146,34 @@ func (f *File) Revision() uint64 {
 // Permissions implements [auth.Access].
 func (f *File) Permissions(user, client string) auth.Permissions {
 	_ = f.refresh() // Problem reports the error
-	return &permissions{file: f, user: user, client: client}
+	p := &permissions{file: f, user: user, client: client}
+	if f.accounts != nil && user != "" {
+		p.account = f.accounts.get(user)
+	}
+	return p
 }
 
-// RulesFor returns the rules and patterns that apply to a user, as lines such as "write status/%c", where %c
-// stands for the client ID. It returns no lines if they do not allow any topic. The second result reports
-// whether a rule in the user's own section allows a topic.
+// topicsOf returns the topics of a user that apply, or nil.
+func (f *File) topicsOf(user string) (topics []string) {
+	if f.accounts != nil && user != "" {
+		topics, _ = f.accounts.users.Topics(user)
+	}
+	return topics
+}
+
+// HasTopics reports whether topics that are stored with the user apply.
+func (f *File) HasTopics(user string) bool { return len(f.topicsOf(user)) > 0 }
+
+// RulesFor returns the rules, topics and patterns that apply to a user, as lines such as "write status/%c", where %c
+// stands for the client ID. It returns no lines if they do not allow any topic, or if the user is unrestricted. The
+// second result reports whether the user's own section or topics allow a topic.
 func (f *File) RulesFor(user string) (lines []string, hasUserRules bool) {
-	c := f.rules.Load().forClient(user, "%c")
+	return f.RulesWith(user, f.topicsOf(user))
+}
+
+// RulesWith returns what [File.RulesFor] would if the user had these topics.
+func (f *File) RulesWith(user string, topics []string) (lines []string, hasUserRules bool) {
+	c := f.rules.Load().forClient(user, "%c", parseTopics(topics))
 	hasUserRules = grantsAny(c.userRules, c.userRules)
 	if !hasUserRules && !grantsAny(c.patterns, c.userRules, c.patterns) {
 		return nil, false
@@ -132,7 +189,7 @@ func (f *File) RulesFor(user string) (lines []string, hasUserRules bool) {
 }
 
 // GrantsAll reports whether the rules in a user's own section allow it to read and write every topic. Patterns
-// don't count, since they apply to all users.
+// don't count, since they apply to all users, nor do the user's topics, since applications have those.
 func (f *File) GrantsAll(user string) bool {
 	own := clientRules{userRules: f.rules.Load().users[user]}
 	return own.mayUseAll(read, "#", nil) && own.mayUseAll(write, "#", nil)
@@ -142,37 +199,59 @@ func (f *File) GrantsAll(user string) bool {
 type permissions struct {
 	file         *File
 	user, client string
+	account      *account // nil if no topics can apply
 	rules        atomic.Pointer[clientRules]
 }
 
 // current returns the rules that currently apply to the client.
 func (p *permissions) current() *clientRules {
-	rules := p.file.rules.Load()
-	c := p.rules.Load()
-	if c == nil || c.file != rules {
-		c = rules.forClient(p.user, p.client)
-		p.rules.Store(c)
+	if c := p.rules.Load(); c != nil && c.file == p.file.rules.Load() {
+		return c
 	}
+	return p.derive()
+}
+
+func (p *permissions) derive() *clientRules {
+	rules := p.file.rules.Load() // before the topics, because a change of those renews the rules afterward
+	var topics *ownTopics
+	if p.account != nil {
+		topics = p.account.topics.Load()
+	}
+	c := rules.forClient(p.user, p.client, topics)
+	p.rules.Store(c)
 	return c
 }
 
-func (p *permissions) MayPublish(topic string) bool { return p.current().find(topic)&write != 0 }
+func (p *permissions) IsUnrestricted() bool { return p.current().isUnrestricted }
 
-func (p *permissions) MayReceive(topic string) bool { return p.current().find(topic)&read != 0 }
+func (p *permissions) MayPublish(topic string) bool {
+	c := p.current()
+	return c.isUnrestricted || c.find(topic)&write != 0
+}
 
-func (p *permissions) MaySubscribe(filter string) bool { return p.current().maySubscribe(filter) }
+func (p *permissions) MayReceive(topic string) bool {
+	c := p.current()
+	return c.isUnrestricted || c.find(topic)&read != 0
+}
+
+func (p *permissions) MaySubscribe(filter string) bool {
+	c := p.current()
+	return c.isUnrestricted || c.maySubscribe(filter)
+}
 
 func (p *permissions) MayReceiveAll(filter string, except ...string) bool {
-	return p.current().mayUseAll(read, filter, except)
+	c := p.current()
+	return c.isUnrestricted || c.mayUseAll(read, filter, except)
 }
 
 func (p *permissions) MayPublishAll(filter string) bool {
-	return p.current().mayUseAll(write, filter, nil)
+	c := p.current()
+	return c.isUnrestricted || c.mayUseAll(write, filter, nil)
 }
 
 func (p *permissions) IsEmpty() bool {
 	c := p.current()
-	return !grantsAny(c.userRules, c.userRules) && !grantsAny(c.patterns, c.userRules, c.patterns)
+	return !c.isUnrestricted && !grantsAny(c.userRules, c.userRules) && !grantsAny(c.patterns, c.userRules, c.patterns)
 }
 
 // grantsAny reports whether any of the rules allows topics that are not covered by a deny rule.
@@ -186,6 +265,8 @@ type clientRules struct {
 	userRules []rule // the rules of the client's user; shared with other clients
 	patterns  []rule // with %c and %u replaced by the client ID and user name
 	cache     []atomic.Pointer[decision]
+
+	isUnrestricted bool // there is no file, and the user has no topics
 }
 
 // decision is the access that a client has to one topic.

@@ -290,7 +290,7 @@ func FuzzParse(f *testing.F) {
 			t.Skip("not applicable: every client has an ID")
 		}
 		rules, _ := parse("f", []byte(text))
-		c := rules.forClient(name, name)
+		c := rules.forClient(name, name, nil)
 		c.find("a/b")
 		c.maySubscribe("#")
 		for _, r := range append(c.userRules, c.patterns...) {

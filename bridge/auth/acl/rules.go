@@ -35,6 +35,23 @@ type rule struct {
 type rules struct {
 	users    map[string][]rule // the key "" is for clients without a user name
 	patterns []rule
+	// unrestricted is nil unless there is no file. Then it is shared by all clients whose user has no topics.
+	unrestricted *clientRules
+}
+
+// noFile returns the rules of a gateway without an ACL file.
+func noFile() *rules {
+	r := new(rules)
+	r.unrestricted = &clientRules{file: r, isUnrestricted: true}
+	return r
+}
+
+// renewed returns the same rules at another address, which makes each client derive its own again.
+func (r *rules) renewed() *rules {
+	if r.unrestricted != nil {
+		return noFile()
+	}
+	return new(*r)
 }
 
 // withDenies returns a copy of r with the deny rules of other added.
@@ -157,9 +174,15 @@ func cutWord(line string) (word, rest string) {
 	return line[:i], strings.Trim(line[i:], whitespace)
 }
 
-// forClient returns the rules that apply to a client.
-func (r *rules) forClient(user, client string) *clientRules {
+// forClient returns the rules that apply to a client. topics is nil if its user has none.
+func (r *rules) forClient(user, client string, topics *ownTopics) *clientRules {
+	if topics == nil && r.unrestricted != nil {
+		return r.unrestricted
+	}
 	c := &clientRules{file: r, userRules: r.users[user]}
+	if topics != nil {
+		c.userRules = slices.Concat(c.userRules, topics.rules)
+	}
 	if len(r.patterns) > 0 && !strings.ContainsAny(user+client, "+#") { // names with wildcards would match other clients' topics
 		names := strings.NewReplacer("%c", client, "%u", user)
 		for _, p := range r.patterns {
@@ -212,10 +235,4 @@ func covers(wide, narrow string) bool {
 		wide = restWide
 		narrow = restNarrow
 	}
-}
-
-// CheckTopic returns an error unless text is a valid rule without the word "topic", such as "plant/#" or "read weather/#".
-func CheckTopic(text string) error {
-	_, err := parseRule(text)
-	return err
 }

@@ -28,8 +28,13 @@ import (
 // user's consumer groups, and write permission lets it modify and delete them.
 const groupsTopic = "$kafka/groups"
 
-// permissions returns the permissions of the client's user, or nil if it may use every topic.
-func (c *client) permissions() auth.Permissions { return c.auth.identity.Load().permissions }
+// permissions returns the permissions of the client's user, or nil if it is unrestricted at the moment.
+func (c *client) permissions() auth.Permissions {
+	if p := c.auth.identity.Load().permissions; p != nil && !p.IsUnrestricted() {
+		return p
+	}
+	return nil
+}
 
 // mayCreate reports whether the client may create streams.
 func (s *Server) mayCreate(c *client) bool {

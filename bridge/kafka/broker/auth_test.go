@@ -205,6 +205,7 @@ func (ownStream) Permissions(user, _ string) auth.Permissions { return ownStream
 func (ownStream) Problem() error                              { return nil }
 func (o ownStream) MayPublish(topic string) bool              { return o.MayPublishAll(topic) }
 func (o ownStream) MayReceive(topic string) bool              { return o.MayPublishAll(topic) }
+func (ownStream) IsUnrestricted() bool                        { return false }
 func (ownStream) IsEmpty() bool                               { return false }
 func (o ownStream) MaySubscribe(filter string) bool           { return o.MayPublishAll(filter) }
 func (o ownStream) MayPublishAll(filter string) bool {

@@ -39,7 +39,7 @@ type Keeper interface {
 // it takes the same permission as from a device. Removing it instead would make devices here execute the old commands that
 // another site replays to that broker.
 func (c *Config) checkCopy(r *batch.Record) error {
-	if record.IsCopy(r) && (c.Permissions == nil || !c.Permissions.MayPublish(auth.MirrorTopic)) {
+	if record.IsCopy(r) && !auth.MayMirror(c.Permissions) {
 		return errReplayed
 	}
 	return nil
