@@ -73,6 +73,7 @@ type Gateway struct {
 	TimeZone      string    `json:"time_zone"`        // such as "Europe/Berlin, UTC+01:00"
 	WebUI         string    `json:"web_ui,omitempty"` // its URL on the gateway's own host; "" if it is off
 
+	SiteKey      string   `json:"site_key,omitempty"`      // see Report.SiteKey
 	PreviousKeys []string `json:"previous_keys,omitempty"` // see Report.PreviousKeys
 }
 

@@ -42,6 +42,8 @@ type Report struct {
 	NextSeconds int       `json:"next_seconds"` // the next report is due within this time; 0 if the gateway is stopping
 	Started     time.Time `json:"started"`
 
+	SiteKey string `json:"site_key,omitempty"` // the start of its fingerprint, which tells sites with one name apart; "" if standalone
+
 	PreviousKeys []string `json:"previous_keys,omitempty"` // of the gateway's earlier reports, which it has yet to delete upstream
 
 	Backlog        Backlog        `json:"backlog"`                // of all streams

@@ -75,7 +75,7 @@ func (v *verifyCommand) run(c *cobra.Command) error {
 	switch {
 	case len(view.Sites) == 0:
 		return fmt.Errorf("topic %q has no status reports, which name the topics to check", v.topic)
-	case v.site != "" && !slices.ContainsFunc(view.Sites, func(s fleet.Site) bool { return s.Name == v.site }):
+	case v.site != "" && !slices.ContainsFunc(view.Sites, func(s fleet.Site) bool { return cmp.Or(s.SharedName, s.Name) == v.site }):
 		return noSuchSite(v.site)
 	}
 	if err := v.times.parse(&times, view.Time); err != nil { // again, since ages must not count from a clock that is behind Kafka's

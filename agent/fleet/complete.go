@@ -101,7 +101,11 @@ func (v *View) addCompleteness(invalid []Affected) {
 		byName[a.Site] = Completeness{Note: "a report can't be read", Doubts: byName[a.Site].Doubts}
 	}
 	for i := range v.Sites {
-		v.Sites[i].Completeness = byName[v.Sites[i].Name]
+		s := &v.Sites[i]
+		s.Completeness = byName[s.Name]
+		if s.SharedName != "" { // a consumer sees the records of all of them as those of one site
+			s.Completeness = Completeness{Note: "several sites have this name", Doubts: s.Doubts}
+		}
 	}
 }
 

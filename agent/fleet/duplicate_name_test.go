@@ -80,3 +80,59 @@ func TestPreviousKeyIsNoMissingDisk(t *testing.T) {
 		t.Errorf("got %q with the doubts %+v, want none", s.Summary.Text, s.Doubts)
 	}
 }
+
+func TestSitesWithOneName(t *testing.T) {
+	type gateway struct{ site, name, id, key string }
+	for name, c := range map[string]struct {
+		gateways []gateway
+		want     []string
+	}{
+		"two keys":                      {[]gateway{{"a", "pi-1", "01", "k1"}, {"a", "pi-2", "02", "k2"}}, []string{"a@k1", "a@k2"}},
+		"two keys, one gateway name":    {[]gateway{{"a", "pi", "01", "k1"}, {"a", "pi", "02", "k2"}}, []string{"a@k1", "a@k2"}},
+		"one is partly at 0.10.0":       {[]gateway{{"a", "pi-1", "01", "k1"}, {"a", "pi-2", "01", ""}, {"a", "pi-3", "02", "k2"}}, []string{"a@k1", "a@k2"}},
+		"standalone, without a name":    {[]gateway{{"default", "pi-1", "01", ""}, {"default", "pi-2", "02", ""}}, []string{"default@pi-1", "default@pi-2"}},
+		"standalone, with a name":       {[]gateway{{"a", "pi-1", "01", ""}, {"a", "pi-2", "02", ""}}, []string{"a"}},
+		"a key is being rotated":        {[]gateway{{"a", "pi-1", "01", "k1"}, {"a", "pi-2", "01", "k2"}}, []string{"a"}},
+		"a site is started again":       {[]gateway{{"a", "pi-1", "01", "k1"}, {"a", "pi-2", "02", "k1"}}, []string{"a"}},
+		"0.10.0, without a name":        {[]gateway{{"default", "pi-1", "01", ""}, {"default", "pi-2", "01", ""}}, []string{"default"}},
+		"one key under different names": {[]gateway{{"a", "pi", "01", "k1"}, {"b", "pi", "02", "k1"}}, []string{"a", "b"}},
+	} {
+		var f Fleet
+		for _, g := range c.gateways {
+			r := report(g.site, g.name, 0)
+			r.ID, r.SiteKey, r.Time, r.Delivery.DrainedUpTo = g.id, g.key, start, start
+			add(t, &f, r, 0)
+		}
+		v := f.View(start, "")
+		isShared := strings.Contains(c.want[0], "@")
+		var got []string
+		for _, s := range v.Sites {
+			got = append(got, s.Name)
+			if s.Summary.Healthy == isShared || s.UpTo.IsZero() != isShared {
+				t.Errorf("%s: %s has the summary %q, and is complete up to %v", name, s.Name, s.Summary.Text, s.UpTo)
+			}
+			if own := f.View(start, s.Name); len(own.Sites) != 1 || own.Sites[0].Name != s.Name {
+				t.Errorf("%s: selecting %s gives %+v", name, s.Name, own.Sites)
+			}
+		}
+		if !slices.Equal(got, c.want) {
+			t.Errorf("%s: got the sites %q, want %q", name, got, c.want)
+		}
+		if all := f.View(start, c.gateways[0].site); isShared && len(all.Sites) != len(c.want) {
+			t.Errorf("%s: selecting the shared name gives %d sites, want all", name, len(all.Sites))
+		}
+	}
+}
+
+// The report that a gateway has sent before it joined a site is no second site.
+func TestJoinedGatewayIsNoNamesake(t *testing.T) {
+	var f Fleet
+	before, after := report("default", "pi", 0), report("default", "pi", 0)
+	before.ID, before.NextSeconds = "01", 0
+	after.ID, after.SiteKey, after.PreviousKeys = "02", "k1", []string{before.Key()}
+	add(t, &f, before, 0)
+	add(t, &f, after, time.Second)
+	if v := f.View(start.Add(time.Second), ""); len(v.Sites) != 1 || !v.Summary.Healthy {
+		t.Errorf("got %q with %d sites, want one healthy site", v.Summary.Text, len(v.Sites))
+	}
+}

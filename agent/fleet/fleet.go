@@ -95,7 +95,7 @@ func (f *Fleet) Add(key string, value []byte, at time.Time) { f.add(key, value, 
 func (f *Fleet) Restore(key string, value []byte, at time.Time) { f.add(key, value, at, false) }
 
 func (f *Fleet) add(key string, value []byte, at time.Time, isRecent bool) {
-	if f.Site != "" && !strings.HasPrefix(key, f.Site+"/") {
+	if name, _, _ := strings.Cut(key, "/"); !isSelected(name, f.Site) {
 		return
 	}
 	r, err := f.parseReport(key, value)
@@ -267,6 +267,7 @@ func (f *Fleet) parseReport(key string, value []byte) (*api.Report, error) {
 	}
 	if f.SingleSite {
 		r.ID = ""
+		r.SiteKey = ""
 	}
 	limitLists(r)
 	return r, checkReport(key, r)
@@ -291,7 +292,7 @@ func limitLists(r *api.Report) {
 
 // checkReport returns an error for values that no gateway would report.
 func checkReport(key string, r *api.Report) error {
-	if max(len(r.Site), len(r.Gateway), len(r.ID)) > api.MaxNameBytes {
+	if max(len(r.Site), len(r.Gateway), len(r.ID), len(r.SiteKey)) > api.MaxNameBytes {
 		return fmt.Errorf("the name of the site or the gateway is longer than %d bytes", api.MaxNameBytes)
 	}
 	if r.Site == "" || r.Gateway == "" || r.Key() != key {
@@ -361,9 +362,9 @@ func isOversized(l *status.Ledger) bool {
 // same clock as the arrival times. more lists additional problems that are not in the reports.
 func (f *Fleet) View(now time.Time, site string, more ...Problem) View {
 	site = cmp.Or(f.Site, site)
-	all := f.Gateways(now, site)
+	all, namesakes := separateNamesakes(f.Gateways(now, site), site)
 	invalid := f.invalidReports(site)
-	v := NewView(now, site, all, append(more, disambiguateNames(now, all), invalid, f.unread())...)
+	v := NewView(now, site, all, append(more, namesakes, disambiguateNames(now, all), invalid, f.unread())...)
 	v.addCompleteness(invalid.Gateways)
 	return v
 }
@@ -378,7 +379,7 @@ func (f *Fleet) Gateways(now time.Time, site string) []Gateway {
 		all = make([]Gateway, 0, len(f.members))
 	}
 	for key, m := range f.members {
-		if site != "" && m.report.Site != site {
+		if !isSelected(m.report.Site, site) {
 			continue
 		}
 		all = append(all, m.gateway(now, absent[key]))
@@ -450,7 +451,7 @@ func (f *Fleet) invalidReports(site string) Problem {
 		if !i.unknownSite {
 			a.Site, a.Name, _ = strings.Cut(key, "/")
 		}
-		if site == "" || a.Site == site || i.unknownSite {
+		if isSelected(a.Site, site) || i.unknownSite {
 			p.Gateways = append(p.Gateways, a)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"cistern/agent/api"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
+	"cistern/gossip/transport/sitekey"
 	"cistern/gossip/quorum"
 )
 
@@ -18,6 +19,7 @@ func (s *ReplicatedSite) Describe(d *api.Document, addStreams func(*api.Document
 	f := s.Forward.Status() // read first, so that a record that reaches its leader meanwhile is counted twice rather than missed
 	addStreams(d)
 	image := s.Image()
+	d.Gateway.SiteKey = s.fingerprint[:sitekey.ShortFingerprintLen]
 	d.Site = s.status(image)
 	d.Site.HealthScore = s.Gossip.HealthScore()
 	d.Site.NameConflict = s.nameConflict()

@@ -20,6 +20,7 @@
 package verify
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -161,7 +162,10 @@ func newVerifier(c Config) *verifier {
 	}
 	for i := range c.Fleet.Sites {
 		s := &c.Fleet.Sites[i]
-		v.site(s.Name).Completeness = s.Completeness
+		own := v.site(cmp.Or(s.SharedName, s.Name)) // records have no mark
+		doubts := slices.Concat(own.Doubts, s.Doubts)
+		own.Completeness = s.Completeness
+		own.Doubts = doubts
 	}
 	for i := range c.Fleet.Gateways {
 		v.addReport(c.Fleet.Gateways[i].Report)

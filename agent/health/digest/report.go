@@ -26,6 +26,7 @@ func NewReport(d *api.Document, next time.Duration) *api.Report {
 		Rates: api.Rates{Received: roundRate(d.MQTT.ReceivedPerSecond), Drained: roundRate(d.Uplink.RecordsPerSecond), DrainedBytes: roundRate(d.Uplink.BytesPerSecond)},
 	}
 	r.DevicesOffline = d.MQTT.DevicesOffline
+	r.SiteKey = d.Gateway.SiteKey
 	r.PreviousKeys = d.Gateway.PreviousKeys
 	r.Doubts = shortened(Doubts(d))
 	r.Delivery = d.Delivery
