@@ -11,6 +11,7 @@ import (
 func (c *Control) describeAuth(user string) *api.AuthInfo {
 	m := &c.config.MQTT
 	l := &api.AuthInfo{ACLFile: c.acl.Path(), IsSiteACL: siteconfig.HasFile(c.config.Gateway.Data, c.acl.Path())}
+	l.Broker = BrokerOf(c.config)
 	if err := c.acl.Problem(); err != nil {
 		l.ACLProblem = err.Error()
 	}

@@ -33,9 +33,19 @@ type AuthInfo struct {
 	Certificate []string `json:"certificate"` // addresses of listeners that accept client certificates
 	OnNetwork   bool     `json:"on_network"`  // a listener accepts passwords from other hosts
 
+	Broker Broker `json:"broker"`
+
 	ACLFile     string   `json:"acl_file"`      // "" if the gateway has none
 	IsSiteACL   bool     `json:"is_site_acl"`   // ACLFile is the gateway's copy of a file in the site config
 	ACLProblem  string   `json:"acl_problem"`   // "" if the whole file can be read
 	Rules       []string `json:"rules"`         // see acl.File.RulesFor
 	HasOwnRules bool     `json:"has_own_rules"` // the user has rules other than patterns
+}
+
+// Broker says where devices on the network connect with a password. Its fields are "" if there is no such listener.
+type Broker struct {
+	Host      string `json:"host"`       // the site's name if it has one, which outlasts a gateway
+	VIP       string `json:"virtual_ip"` // for devices that can't look Host up
+	TLSPort   string `json:"tls_port"`
+	PlainPort string `json:"plain_port"`
 }

@@ -142,6 +142,7 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 			return flags.remote.explainUsers(err)
 		}
 		writeLine(out, "the users are restored")
+		noteFiles(c.ErrOrStderr(), store, "")
 	}
 	if change.Next == nil {
 		return nil

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/admin/useradmin"
+	"cistern/agent/admin/useradmin/cardusers"
 	"cistern/agent/api"
 	"cistern/agent/host/privdrop"
 	"cistern/bridge/auth/operator"
@@ -22,8 +23,8 @@ import (
 )
 
 const userHelp = `User lists who can authenticate over MQTT or Kafka. Only the names go to stdout,
-one per line. It also lists the listeners that accept certificates or anonymous
-clients.
+one per line. It also lists the users' own topics, and the listeners that accept
+certificates or anonymous clients.
 
     $ cistern user
     $ cistern user add press-7
@@ -33,7 +34,8 @@ clients.
 These commands change the user store of a running gateway, standalone or not.
 All gateways of a site share it, and an offline one gets the changes when it
 starts. If the site has operators, changes need your operator key: see
-"cistern operator". Passwords are stored as hashes.
+"cistern operator". Passwords are stored as hashes. If you have made the site's
+SD cards on this computer, each change also goes into the site's directory.
 
 With --file, the commands only read or write a password file, like
 mosquitto_passwd. Use that for "cistern fleet --serve", or for a gateway that
@@ -141,6 +143,11 @@ func printUsers(c *cobra.Command, s *useradmin.Store, asJSON bool) error {
 	if len(ignored) > 0 {
 		writeLine(notes, "These users can't log in, because no operator has signed them: %s.", strings.Join(ignored, ", "))
 	}
+	for _, e := range s.Users {
+		if len(e.Topics) > 0 && !e.Ignored {
+			writeLine(notes, "%s", human.Printable(e.Name+" has the topics "+strings.Join(e.Topics, ", ")))
+		}
+	}
 	logins, err := s.AuthInfo(c.Context(), "")
 	if err != nil || logins == nil {
 		return err
@@ -167,10 +174,16 @@ func (r *remote) explainUsers(err error) error {
 	return err
 }
 
-// noteFile prints a note if a user that was just changed is in the gateway's password file.
-func noteFile(w io.Writer, s *useradmin.Store, name string) {
-	if s.Find(name).InFile {
-		writeLine(w, "The line for %s in the gateway's password_file no longer has any effect. Delete it, so that it can't come back with a new site.", name)
+// noteFiles says which password files may still have the previous password of a user that was just changed. name is ""
+// after a change to several users.
+func noteFiles(w io.Writer, s *useradmin.Store, name string) {
+	switch {
+	case s.RecordErr != nil:
+		writeLine(w, "Warning: the site has this change, but the directory from which its cards are made does not: %v. "+
+			"Repeat the change there with --file, or a new card that starts the site again will lack it.", s.RecordErr)
+	case s.Find(name).InFile && cardusers.Find(s.Site) == "":
+		writeLine(w, "The line for %s in the gateway's password_file no longer has any effect. Delete it, also in the directory from which "+
+			"any SD cards are made, so that it can't come back with a new site.", name)
 	}
 }
 
@@ -182,19 +195,19 @@ func openPasswordFile(file string) (*users.File, error) {
 	return users.Open(file)
 }
 
-// checkPasswordFile returns an error if the directory of a password file is missing, or if the file holds
-// something else.
-func checkPasswordFile(file string) error {
+// checkPasswordFile reads a password file, which need not exist. It returns an error if its directory is missing, or if
+// the file holds something else.
+func checkPasswordFile(file string) (*users.File, error) {
 	dir := filepath.Dir(file)
 	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
-		return withHint(err, "create the directory first: mkdir "+dir)
+		return nil, withHint(err, "create the directory first: mkdir "+dir)
 	}
 	f, err := users.Open(file)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if problem := f.Problem(); problem != nil && len(f.Names()) == 0 {
-		return withHint(fmt.Errorf("%s is not a password file: %w", file, problem), "specify a new file, or one that `cistern user` or mosquitto_passwd has written")
+		return nil, withHint(fmt.Errorf("%s is not a password file: %w", file, problem), "specify a new file, or one that `cistern user` or mosquitto_passwd has written")
 	}
-	return nil
+	return f, nil
 }

@@ -1,202 +1,153 @@
 package cli
 
 import (
-	"bufio"
-	"context"
-	"crypto/rand"
 	"errors"
-	"fmt"
-	"io"
-	"os"
-	"strings"
+	"slices"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
-	"cistern/agent/api"
+	"cistern/bridge/auth/acl"
 	"cistern/bridge/auth/users"
 )
 
-const userAddHelp = `Add creates a user, or changes the password of an existing one. It asks for the
-password twice, or reads it from the first line of stdin if that is not a
-terminal. Connections that used the previous password are closed within seconds.
-It then prints the topics that the gateway's ACL allows the user.
+const userAddHelp = `Add gives a device or an application a user of its own, and prints what to enter
+in its MQTT settings. For an existing user, it changes the password: connections
+that used the previous one are closed within seconds.
+
+    $ cistern user add plug-1 --generate
+    $ cistern user add press-7 --generate --topic 'plant/line3/press-7/#'
+    $ cistern user add homeassistant --generate --topic '#'
+    $ cistern user add --list devices.csv > passwords.csv
 
 --generate creates a random password and prints it once, as the only output on
 stdout. Devices authenticate faster with it: it can't be guessed, so its hash
-need not be slow.
+need not be slow. Without it, the command asks for the password twice, or reads
+the first line of stdin if that is not a terminal.
 
-    $ cistern user add press-7
-    $ cistern user add press-7 --generate
-    $ cistern user add press-7 < secret
+--topic allows the user to publish and subscribe there, besides what the ACL
+allows. Put "read ", "write " or "deny " before the filter to limit that. On a
+gateway without an ACL, a user with topics may use only those. For an existing
+user, --topic replaces all its topics, and an empty password keeps the current
+one. --topic '' removes them.
+
+--list adds many devices, and prints their passwords as CSV. The file has one
+name per line, or is CSV with the column "name" and any number of columns
+"topic". Devices that exist keep their passwords.
 `
 
+// userAdd holds the flags of user add.
+type userAdd struct {
+	userFlags
+	generate   bool
+	list       string
+	topics     []string
+	setsTopics bool // even if to none
+}
+
 func newUserAdd() *cobra.Command {
-	var flags userFlags
-	var generate bool
+	var a userAdd
 	c := &cobra.Command{
 		Use:   "add NAME",
-		Short: "create a user, or change a password",
+		Short: "add a device or an application, or change a password",
 		Long:  userAddHelp,
-		Args:  arguments(1, 1, "one NAME"),
+		Args: func(c *cobra.Command, args []string) error {
+			if a.list != "" {
+				return arguments(0, 0, "no NAME with --list")(c, args)
+			}
+			return arguments(1, 1, "one NAME")(c, args)
+		},
 		RunE: func(c *cobra.Command, args []string) error {
-			if err := users.ValidateName(args[0]); err != nil {
-				return usageError("", "%w", err)
+			a.setsTopics = len(a.topics) > 0
+			a.topics = slices.DeleteFunc(a.topics, func(topic string) bool { return topic == "" })
+			if err := checkTopics(a.topics); err != nil {
+				return err
 			}
-			if flags.file != "" {
-				return addToFile(c, flags.file, args[0], generate)
+			if a.list != "" {
+				return a.addList(c)
 			}
-			return addToStore(c, &flags, args[0], generate)
+			return a.addOne(c, args[0])
 		},
 	}
-	flags.add(c)
-	c.Flags().BoolVar(&generate, "generate", false, "generate a random password and print it")
+	a.add(c)
+	c.Flags().BoolVar(&a.generate, "generate", false, "generate a random password and print it")
+	c.Flags().StringArrayVar(&a.topics, "topic", nil, "a topic `FILTER` that the user may use; repeatable")
+	c.Flags().StringVar(&a.list, "list", "", "add the devices in `FILE`")
 	return c
 }
 
-func addToFile(c *cobra.Command, file, name string, generate bool) error {
-	if err := checkPasswordFile(file); err != nil {
-		return err
+func checkTopics(topics []string) error {
+	for _, topic := range topics {
+		if err := acl.CheckTopic(topic); err != nil {
+			return usageError("", "--topic: %w", err)
+		}
 	}
-	notes, err := setPassword(c, generate, func(hash string) error {
-		return users.Edit(file, func(f *users.File) error { return f.SetHash(name, hash) })
-	})
-	if err != nil {
-		return err
-	}
-	return writeLine(notes, "%s is in %s, and can log in where password_file names this file.", name, file)
-}
-
-func addToStore(c *cobra.Command, flags *userFlags, name string, generate bool) error {
-	store, err := flags.open(c.Context(), false)
-	if err != nil {
-		return err
-	}
-	k, err := store.SigningKey()
-	if err != nil {
-		return flags.remote.explainUsers(err)
-	}
-	notes, err := setPassword(c, generate, func(hash string) error { return store.Put(c.Context(), map[string]string{name: hash}, k) })
-	if err != nil {
-		return err
-	}
-	writeLine(notes, "%s can connect with this password", name)
-	noteFile(notes, store, name)
-	logins, err := store.AuthInfo(c.Context(), name)
-	if err != nil || logins == nil {
-		return writeLine(notes, "Its topics depend on acl_file in [mqtt] of the gateway.")
-	}
-	showACL(notes, name, logins)
-	if !logins.OnNetwork {
-		writeLine(notes, "No listener accepts passwords from the network yet. Add one with `cistern config edit`:")
-		fmt.Fprint(notes, "  [[mqtt.listener]]\n  address = \":1883\"\n")
+	if err := users.CheckTopicsSize(topics); err != nil {
+		return usageError("use wildcards, or put them into the ACL", "%w", err)
 	}
 	return nil
 }
 
-// setPassword calls store with the hash of a new password. It prints a generated password alone on stdout, and
-// returns the writer for all further output.
-func setPassword(c *cobra.Command, generate bool, store func(hash string) error) (notes io.Writer, err error) {
-	password, err := newPassword(c, generate)
+func (a *userAdd) addOne(c *cobra.Command, name string) error {
+	if err := users.ValidateName(name); err != nil {
+		return usageError("", "%w", err)
+	}
+	target, err := a.target(c)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	hash, err := users.Hash(password, generate)
+	topics, exists := target.find(name)
+	if a.setsTopics {
+		topics = a.topics
+	}
+	mayKeepPassword := exists && a.setsTopics
+	password, err := a.newPassword(c, mayKeepPassword)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if err := store(hash); err != nil || !generate {
-		return c.OutOrStdout(), err
-	}
-	return c.ErrOrStderr(), printf(c, "%s\n", password)
-}
-
-// showACL prints the ACL rules that apply to a user, and how to add one if the user has none of their own.
-func showACL(w io.Writer, name string, in *api.AuthInfo) {
-	if in.ACLFile == "" {
-		writeLine(w, "It may use all topics: the gateway has no acl_file.")
-		return
-	}
-	rules := in.ACLFile
-	edit := in.ACLFile
-	if in.IsSiteACL {
-		rules = "the site config"
-		edit = "your copy of the ACL, and send it with `cistern config set mqtt.acl_file=FILE`"
-	}
-	if len(in.Rules) > 0 {
-		writeLine(w, "It may use these topics, by the rules in %s:", rules)
-		fmt.Fprintf(w, "  %s\n", strings.Join(in.Rules, "\n  "))
-	}
-	if !in.HasOwnRules {
-		problem := "It has no rules of its own. For more topics, add a rule to"
-		if len(in.Rules) == 0 {
-			problem = "It may use no topic: add a rule to"
-		}
-		writeLine(w, "%s %s. For example:", problem, edit)
-		fmt.Fprintf(w, "  user %s\n  topic readwrite plant/#\n", name)
-	}
-	if in.ACLProblem != "" {
-		writeLine(w, "Warning: %s", in.ACLProblem)
-	}
-}
-
-// maxPasswordLine is the longest line with a password, in bytes.
-const maxPasswordLine = 1024
-
-// newPassword returns a password: a random one, one that is typed twice on a terminal, or the first
-// line of stdin.
-func newPassword(c *cobra.Command, generate bool) (string, error) {
-	if generate {
-		return strings.ToLower(rand.Text()), nil
-	}
-	if f, ok := c.InOrStdin().(*os.File); ok && term.IsTerminal(int(f.Fd())) {
-		return askPassword(c.Context(), f, c.ErrOrStderr())
-	}
-	return readPassword(bufio.NewReader(io.LimitReader(c.InOrStdin(), maxPasswordLine)))
-}
-
-var errEmptyPassword = usageError("type one, write it to stdin, or add --generate", "the password is empty")
-
-func readPassword(r *bufio.Reader) (string, error) {
-	line, err := r.ReadString('\n')
-	if err != nil && !errors.Is(err, io.EOF) {
-		return "", err
-	}
-	line = strings.TrimRight(line, "\r\n")
-	if line == "" {
-		return "", errEmptyPassword
-	}
-	return line, nil
-}
-
-// askPassword asks for a password twice, to catch typing errors.
-func askPassword(ctx context.Context, terminal *os.File, w io.Writer) (string, error) {
-	fd := int(terminal.Fd())
-	before, err := term.GetState(fd)
+	hash, err := a.hashOf(c, target, name, password)
 	if err != nil {
-		return "", err
+		return err
 	}
-	// A read from a terminal can't be canceled, so Ctrl-C exits the process here. Terminal echo must be
-	// restored first.
-	defer context.AfterFunc(ctx, func() {
-		_ = term.Restore(fd, before)
-		os.Exit(exitFailed)
-	})()
-	var responses [2]string
-	for i, question := range []string{"Password: ", "Again: "} {
-		fmt.Fprint(w, question)
-		typed, err := term.ReadPassword(fd)
-		fmt.Fprintln(w)
-		if err != nil {
-			return "", err
+	if err := target.put(c.Context(), map[string]string{name: users.WithTopics(hash, topics)}); err != nil {
+		return err
+	}
+	notes := c.OutOrStdout()
+	if a.generate {
+		notes = c.ErrOrStderr()
+		if err := printf(c, "%s\n", password); err != nil {
+			return err
 		}
-		if len(typed) == 0 {
-			return "", errEmptyPassword
-		}
-		responses[i] = string(typed)
 	}
-	if responses[0] != responses[1] {
-		return "", usageError("", "the two passwords differ; nothing was changed")
+	if password == "" {
+		writeLine(notes, "%s has new topics, and keeps its password", name)
+	} else {
+		writeLine(notes, "%s can connect with this password", name)
 	}
-	return responses[0], nil
+	printSettings(notes, name, target.describe(c.Context(), name), target.cardFile())
+	target.printNotes(notes, name)
+	return nil
+}
+
+// newPassword returns the user's new password, or "" to keep the current one.
+func (a *userAdd) newPassword(c *cobra.Command, mayKeep bool) (string, error) {
+	if a.generate {
+		return users.RandomPassword(), nil
+	}
+	if !mayKeep {
+		return inputPassword(c, "Password: ")
+	}
+	password, err := inputPassword(c, "Password (empty keeps the current one): ")
+	if errors.Is(err, errEmptyPassword) {
+		return "", nil
+	}
+	return password, err
+}
+
+// hashOf returns the hash of a result of newPassword.
+func (a *userAdd) hashOf(c *cobra.Command, target userTarget, name, password string) (string, error) {
+	if password != "" {
+		return users.Hash(password, a.generate)
+	}
+	current, err := target.hashes(c.Context())
+	return current[name], err
 }

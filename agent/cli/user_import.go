@@ -31,20 +31,24 @@ func newUserImport() *cobra.Command {
 			if err := f.Problem(); err != nil {
 				return usageError("correct or delete the line; nothing was changed", "%w", err)
 			}
-			hashes := map[string]string{}
-			for _, name := range f.Names() {
-				hashes[name] = f.Get(name)
-			}
-			if len(hashes) == 0 {
+			if len(f.Names()) == 0 {
 				return usageError("specify a file with lines like name:$7$...", "%s has no users", args[0])
 			}
 			store, err := flags.open(c.Context(), false)
 			if err != nil {
 				return err
 			}
+			hashes := map[string]string{}
+			for _, name := range f.Names() {
+				hashes[name] = f.Get(name)
+				if users.TopicsOf(hashes[name]) == nil { // without its topics, a user may have no limits
+					hashes[name] = users.WithTopics(hashes[name], store.Find(name).Topics)
+				}
+			}
 			if err := store.Import(c.Context(), hashes); err != nil {
 				return flags.remote.explainUsers(err)
 			}
+			noteFiles(c.ErrOrStderr(), store, "")
 			return printf(c, "%s imported\n", human.Plural(len(hashes), "user"))
 		},
 	}

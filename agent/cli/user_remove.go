@@ -45,6 +45,6 @@ func removeUser(c *cobra.Command, flags *userFlags, name string) error {
 	if err := store.Remove(c.Context(), name); err != nil {
 		return flags.remote.explainUsers(err)
 	}
-	noteFile(c.ErrOrStderr(), store, name)
+	noteFiles(c.ErrOrStderr(), store, name)
 	return nil
 }

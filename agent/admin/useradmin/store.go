@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"cistern/agent/admin/useradmin/cardusers"
 	"cistern/agent/api"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/userlist"
@@ -26,6 +27,10 @@ type KeyFunc func() (*operator.Key, error)
 // Store is the user store of a running gateway. Its list of users is a snapshot, which changes do not update.
 type Store struct {
 	*userlist.List
+	// RecordErr is the error with which a change that the gateway has could not be repeated in the password file of the
+	// site's SD cards. See package cardusers.
+	RecordErr error
+
 	client  *api.Client
 	loadKey KeyFunc
 	readAt  time.Time
@@ -88,26 +93,44 @@ func (s *Store) Remove(ctx context.Context, name string) error {
 // Put sets the password hashes of users; the hash userlist.Removed removes a user. It signs the changes with
 // k unless k is nil. If it fails after some users were changed, it returns [fault.OutcomeUnknown].
 func (s *Store) Put(ctx context.Context, hashes map[string]string, k *operator.Key) error {
+	hasTopics := func(hash string) bool { return users.TopicsOf(hash) != nil }
+	if !s.StoresTopics && slices.ContainsFunc(slices.Collect(maps.Values(hashes)), hasTopics) {
+		return fault.Invalid.Errorf("this gateway's version can't store a user's topics: upgrade the site, or put them into its ACL")
+	}
 	changes, err := s.changes(hashes, k)
 	if err != nil { // a revision is in the future, which is fine if this operator has signed it
-		if s, err = Open(ctx, s.client, s.loadKey, true); err != nil {
+		signed, err := Open(ctx, s.client, s.loadKey, true)
+		if err != nil {
 			return err
 		}
-		if changes, err = s.changes(hashes, k); err != nil {
+		if changes, err = signed.changes(hashes, k); err != nil {
 			return err
 		}
 	}
 	done := 0
 	for part := range slices.Chunk(changes, api.MaxUserChanges) {
-		if err := api.PutUsers.Send(ctx, s.client, part); err != nil {
-			if done > 0 {
-				return fault.OutcomeUnknown.Errorf("%d of %d users were changed, so run the command again: %w", done, len(changes), err)
-			}
+		err := api.PutUsers.Send(ctx, s.client, part)
+		if err == nil || errors.Is(err, fault.OutcomeUnknown) { // a password that may be revoked must not come back
+			s.record(part, hashes)
+		}
+		if err != nil && done > 0 {
+			return fault.OutcomeUnknown.Errorf("%d of %d users were changed, so run the command again: %w", done, len(changes), err)
+		}
+		if err != nil {
 			return err
 		}
 		done += len(part)
 	}
 	return nil
+}
+
+// record repeats changes in the password file of the site's SD cards.
+func (s *Store) record(changes []userlist.Change, hashes map[string]string) {
+	changed := map[string]string{}
+	for _, c := range changes {
+		changed[c.Name] = hashes[c.Name]
+	}
+	s.RecordErr = cmp.Or(s.RecordErr, cardusers.Record(s.Site, changed))
 }
 
 func (s *Store) changes(hashes map[string]string, k *operator.Key) (all []userlist.Change, err error) {

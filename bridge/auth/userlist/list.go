@@ -16,6 +16,7 @@ import (
 type List struct {
 	Site           string  `json:"site"`            // the site name, which signatures cover
 	NeedsSignature bool    `json:"needs_signature"` // the site has operators
+	StoresTopics   bool    `json:"stores_topics"`   // false for 0.10.0, which rejects a user with topics
 	Users          []Entry `json:"users"`           // sorted by name
 }
 
@@ -27,6 +28,8 @@ type Entry struct {
 	InFile      bool   `json:"in_file,omitempty"`      // the gateway's password file has a password for the user
 	FollowsFile bool   `json:"follows_file,omitempty"` // changes to that file apply to the user
 	Revision    uint64 `json:"revision,omitempty"`     // revision of the signature; 0 if there is no valid one
+
+	Topics []string `json:"topics,omitempty"` // the user's own, see users.WithTopics
 
 	Hash string `json:"hash,omitempty"` // as returned by users.Directory.Get
 	Row  string `json:"row,omitempty"`  // the value in the table, including its signature

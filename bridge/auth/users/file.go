@@ -186,6 +186,16 @@ func (f *File) SetHash(name, text string) error {
 	return nil
 }
 
+// SetHashes calls [File.SetHash] for each entry, and returns the first error.
+func (f *File) SetHashes(hashes map[string]string) error {
+	for name, text := range hashes {
+		if err := f.SetHash(name, text); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // dropBadLines deletes a user's invalid lines and reports whether there were any.
 func (f *File) dropBadLines(name string) (found bool) {
 	n := len(f.badLines)

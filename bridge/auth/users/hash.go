@@ -58,6 +58,9 @@ func Hash(password string, isRandom bool) (string, error) {
 	return h.text + h.scramText(password), nil
 }
 
+// RandomPassword returns a password that can't be guessed, and is easy to type.
+func RandomPassword() string { return strings.ToLower(rand.Text()) }
+
 // Validate returns an error if name or hash is not allowed in a password file.
 func Validate(name, hash string) error {
 	if err := ValidateName(name); err != nil {

@@ -298,7 +298,7 @@ func (s *Store) List(withHashes bool) *userlist.List {
 	names := slices.Concat(slices.Collect(maps.Keys(rows)), slices.Collect(maps.Keys(s.fileHashes())), slices.Collect(maps.Keys(s.carried)), slices.Collect(maps.Keys(s.signed)))
 	s.mu.Unlock()
 	slices.Sort(names)
-	l := &userlist.List{Site: s.config.Site, NeedsSignature: len(s.config.Operators) > 0, Users: []userlist.Entry{}}
+	l := &userlist.List{Site: s.config.Site, NeedsSignature: len(s.config.Operators) > 0, StoresTopics: true, Users: []userlist.Entry{}}
 	for _, name := range slices.Compact(names) {
 		e := s.entry(name, rows[name])
 		if !withHashes {
@@ -323,6 +323,7 @@ func (s *Store) entry(name string, row []byte) userlist.Entry {
 		e.Revision = operator.Revision(row)
 	}
 	e.Removed = e.Hash == userlist.Removed
+	e.Topics = TopicsOf(e.Hash)
 	if line := s.fileHashes()[name]; s.file != nil && line != "" {
 		e.FollowsFile = isImported(row) || (len(row) == 0 && s.carried[name] == "")
 		e.InFile = line != userlist.Removed

@@ -1,6 +1,7 @@
 package users
 
 import (
+	"fmt"
 	"strings"
 
 	"cistern/bridge/auth/userlist"
@@ -29,6 +30,17 @@ func WithTopics(hash string, topics []string) string {
 	}
 	first := withoutSCRAM(password)
 	return first + topicsPrefix + strings.Join(escaped, ",") + password[len(first):]
+}
+
+// maxTopicsBytes keeps a user's row within maxDisputeBytes, with its signature and its SCRAM keys.
+const maxTopicsBytes = 1 << 10
+
+// CheckTopicsSize returns an error if one user can't have all these topics.
+func CheckTopicsSize(topics []string) error {
+	if n := len(escapeTopic.Replace(strings.Join(topics, " "))); n > maxTopicsBytes {
+		return fmt.Errorf("the user's topics take %d bytes; at most %d are allowed", n, maxTopicsBytes)
+	}
+	return nil
 }
 
 // TopicsOf returns the topics that [WithTopics] has added to a hash, or nil.

@@ -1,0 +1,143 @@
+package cli
+
+import (
+	"context"
+	"io"
+	"path/filepath"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/access"
+	"cistern/agent/admin/useradmin"
+	"cistern/agent/admin/useradmin/cardusers"
+	"cistern/agent/api"
+	"cistern/agent/config"
+	"cistern/bridge/auth/acl"
+	"cistern/bridge/auth/userlist"
+	"cistern/bridge/auth/users"
+	"cistern/gossip/base/sys"
+)
+
+// userTarget is where `user add` writes: a running gateway, or a password file.
+type userTarget interface {
+	// find returns a user's own topics, and whether it can log in.
+	find(name string) (topics []string, exists bool)
+	// hashes returns the password hashes of all users, by name.
+	hashes(context.Context) (map[string]string, error)
+	put(ctx context.Context, hashes map[string]string) error
+	// describe returns how a user connects, or nil if that is unknown.
+	describe(ctx context.Context, name string) *api.AuthInfo
+	// cardFile returns the password file from which the site's SD cards are made, or "".
+	cardFile() string
+	// printNotes says what is left to do after a change to the named user, or to several if name is "".
+	printNotes(w io.Writer, name string)
+}
+
+func (f *userFlags) target(c *cobra.Command) (userTarget, error) {
+	if f.file != "" {
+		return openFileTarget(f.file)
+	}
+	store, err := f.open(c.Context(), false)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := store.SigningKey(); err != nil { // before a password is typed
+		return nil, f.remote.explainUsers(err)
+	}
+	return &storeTarget{f, store}, nil
+}
+
+type storeTarget struct {
+	flags *userFlags
+	store *useradmin.Store
+}
+
+func (t *storeTarget) find(name string) (topics []string, exists bool) {
+	e := t.store.Find(name)
+	if e.Name == "" || e.Removed || e.Ignored {
+		return nil, false
+	}
+	return e.Topics, true
+}
+
+func (t *storeTarget) hashes(ctx context.Context) (map[string]string, error) {
+	exported, err := t.flags.open(ctx, true)
+	if err != nil {
+		return nil, t.flags.remote.explainUsers(err)
+	}
+	return useradmin.Hashes(exported.Users), nil
+}
+
+func (t *storeTarget) put(ctx context.Context, hashes map[string]string) error {
+	return t.flags.remote.explainUsers(t.store.Import(ctx, hashes))
+}
+
+func (t *storeTarget) describe(ctx context.Context, name string) *api.AuthInfo {
+	info, _ := t.store.AuthInfo(ctx, name) // the change has been made, so this is no reason to fail
+	return info
+}
+
+func (t *storeTarget) cardFile() string { return cardusers.Find(t.store.Site) }
+
+func (t *storeTarget) printNotes(w io.Writer, name string) { noteFiles(w, t.store, name) }
+
+type fileTarget struct {
+	path   string
+	file   *users.File
+	config *config.Config // the one beside the file, if it names the file; otherwise nil
+}
+
+func openFileTarget(path string) (*fileTarget, error) {
+	file, err := checkPasswordFile(path)
+	if err != nil {
+		return nil, err
+	}
+	t := &fileTarget{path: path, file: file}
+	if c, _, err := config.LoadForSDCard(filepath.Dir(path), ""); err == nil && sys.SameFile(c.MQTT.PasswordFile, path) {
+		t.config = &c
+	}
+	return t, nil
+}
+
+func (t *fileTarget) find(name string) (topics []string, exists bool) {
+	hash := t.file.Get(name)
+	return users.TopicsOf(hash), hash != "" && hash != userlist.Removed
+}
+
+func (t *fileTarget) hashes(context.Context) (map[string]string, error) { return t.file.Hashes(), nil }
+
+func (t *fileTarget) put(_ context.Context, hashes map[string]string) error {
+	return users.Edit(t.path, func(f *users.File) error {
+		t.file = f
+		return f.SetHashes(hashes)
+	})
+}
+
+func (t *fileTarget) describe(_ context.Context, name string) *api.AuthInfo {
+	if t.config == nil {
+		return nil
+	}
+	info := &api.AuthInfo{OnNetwork: true, Broker: access.BrokerOf(t.config), ACLFile: t.config.MQTT.ACLFile}
+	topics, _ := t.find(name)
+	rules := acl.Open(info.ACLFile)
+	info.Rules, info.HasOwnRules = rules.RulesWith(name, topics)
+	if err := rules.Problem(); err != nil {
+		info.ACLProblem = err.Error()
+	}
+	return info
+}
+
+func (t *fileTarget) cardFile() string {
+	if t.config == nil || !sys.SameFile(cardusers.Find(t.config.Gateway.Site), t.path) {
+		return ""
+	}
+	return t.path
+}
+
+func (t *fileTarget) printNotes(w io.Writer, _ string) {
+	if t.cardFile() != "" {
+		writeLine(w, "This takes effect when you have run the card command again on each of the site's cards. For a site that is running, use --gateway in place of --file.")
+		return
+	}
+	writeLine(w, "This takes effect where password_file names %s.", t.path)
+}
