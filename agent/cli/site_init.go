@@ -170,6 +170,7 @@ func (i *siteInit) print(c *cobra.Command) error {
 	} else if err != nil {
 		return err
 	}
+	i.Name = cmp.Or(i.Name, setup.UniqueName(k))
 	if err := printf(c, "%s", i.Text()); err != nil {
 		return err
 	}

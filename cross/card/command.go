@@ -68,6 +68,9 @@ func (c *command) run(args []string) (err error) {
 	if err != nil {
 		return err
 	}
+	if err := c.checkUsers(&conf); err != nil {
+		return err
+	}
 	if err := c.checkUpstream(conf); err != nil {
 		return err
 	}
@@ -82,6 +85,9 @@ func (c *command) run(args []string) (err error) {
 		return err
 	}
 	if err := c.writeCard(packages); err != nil {
+		return err
+	}
+	if err := c.registerUsers(&conf); err != nil {
 		return err
 	}
 	if err := c.site.keepPackages(packages); err != nil {
@@ -153,10 +159,14 @@ func (c *command) createSite() error {
 		return fmt.Errorf("%s has no site yet. If this card is for an existing site, pass that site's directory with --site; "+
 			"to start a new site with %s, add --first", dir, c.name)
 	}
-	if err := createSiteDir(dir, c.brokers); err != nil {
+	name, err := createSiteDir(dir, c.brokers)
+	if err != nil {
 		return err
 	}
-	c.printf("Created a new site in %s. No other site with the same Kafka may have its name, %s.\n", dir, siteName(dir))
+	c.printf("Created the site %s in %s.\n", name, dir)
+	if name == siteName(dir) {
+		c.printf("No other site with the same Kafka may have that name.\n")
+	}
 	return nil
 }
 

@@ -88,6 +88,16 @@ func (w *workstation) reject(want, drive string, args ...string) {
 	}
 }
 
+// config returns the config that the site's gateways share.
+func (w *workstation) config() *config.Config {
+	w.t.Helper()
+	conf, _, err := config.LoadForSDCard(w.site, "")
+	await.NoError(w.t, err)
+	return &conf
+}
+
+func (w *workstation) vipName() string { return w.config().VIPName() }
+
 func writeFiles(t *testing.T, dir string, files map[string]string) string {
 	for name, text := range files {
 		path := filepath.Join(dir, name)
@@ -233,16 +243,6 @@ func TestFailedFirstCardPassesItsRoleOn(t *testing.T) {
 	w.run("gateway-1", false, broken, kafka)
 }
 
-// A site that starts again has the users of its directory, and the command says so.
-func TestFirstSaysWhatComesBack(t *testing.T) {
-	w := newWorkstation(t)
-	const warning = "old passwords"
-	if out := w.run("pi", true, flash(t, ""), kafka, "--name=pi", "--first"); strings.Contains(out, warning) {
-		t.Errorf("got\n%swant no warning for a new site", out)
-	}
-	expect(t, w.run("pi", true, flash(t, ""), "--name=pi", "--first"), `the ACL and the users \(admin, device\)`, warning, "cistern restore")
-}
-
 func TestNames(t *testing.T) {
 	w := newWorkstation(t)
 	w.run("hall-1", true, flash(t, "hostname: Hall-1"), kafka)
@@ -318,7 +318,7 @@ func TestKafkaCanBeAddedLater(t *testing.T) {
 	first, second := flash(t, ""), flash(t, "")
 	expect(t, w.run("gateway-1", true, first, "--first"), "no upstream yet")
 	w.run("gateway-2", false, second)
-	expect(t, w.run("gateway-1", true, first, kafka), "on the other cards too: gateway-2", `the Kafka topic cistern-site\.mqtt\.`)
+	expect(t, w.run("gateway-1", true, first, kafka), "on the other cards too: gateway-2", `the Kafka topic site-[0-9a-f]{8}\.mqtt\.`)
 }
 
 // The real check runs against servers on loopback, whose address only the config file may have.
@@ -376,7 +376,7 @@ func expect(t *testing.T, out string, patterns ...string) {
 func TestPrintedCommandsFollowTheConfig(t *testing.T) {
 	w := newWorkstation(t)
 	drive := flash(t, "hostname: pi")
-	expect(t, w.run("pi", true, drive, kafka), `-h pi\.local -p 8883 --cafile \S+ca\.pem -u device -P [a-z2-7]{26} `, "port 1883",
+	expect(t, w.run("pi", true, drive, kafka), `-h pi\.local -p 8883 --cafile \S+ca\.pem -u sensor-1 -P [a-z2-7]{26} -q 1 -t sensor-1/temp `, "port 1883",
 		`as admin with the password [a-z2-7]{26}:\n    https://pi\.local:7612`)
 	writeFiles(t, w.site, map[string]string{
 		"users":            "",
@@ -416,7 +416,7 @@ func TestThirdCardPrintsTheVirtualIP(t *testing.T) {
 		t.Errorf("got\n%swant no virtual IP before the third card", out)
 	}
 	third := flash(t, "hostname: gateway-3")
-	expect(t, w.run("gateway-3", false, third), `config set site\.virtual_ip=ADDRESS/24 --gateway gateway-3\.local --key-file `, `cistern-site-vip\.local`)
+	expect(t, w.run("gateway-3", false, third), `config set site\.virtual_ip=ADDRESS/24 --gateway gateway-3\.local --key-file `, w.vipName())
 
 	writeFiles(t, w.site, map[string]string{"cistern.toml": strings.Replace(readFiles(t, w.site)["cistern.toml"], "# virtual_ip", "virtual_ip", 1)})
 	out := w.run("gateway-3", false, third)
@@ -424,5 +424,5 @@ func TestThirdCardPrintsTheVirtualIP(t *testing.T) {
 	if strings.Contains(out, "Warning") {
 		t.Errorf("got\n%swant no warning, although this computer is in another network", out)
 	}
-	w.checkCertificate(third, "10.0.0.10", "cistern-site-vip.local")
+	w.checkCertificate(third, "10.0.0.10", w.vipName())
 }

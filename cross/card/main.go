@@ -38,6 +38,8 @@ type options struct {
 	name      string   // of the gateway; "" to choose one
 	first     bool
 	downgrade bool
+
+	keepPasswords bool
 }
 
 func main() {
@@ -50,10 +52,11 @@ func main() {
 
 func parseOptions(args []string, out io.Writer) (o options, err error) {
 	flags := flag.NewFlagSet("card", flag.ContinueOnError)
-	flags.StringVar(&o.site, "site", "~/cistern-site", "the site's `DIRECTORY`, which also names it")
+	flags.StringVar(&o.site, "site", "~/"+defaultSiteDir, "the site's `DIRECTORY`; any other than the default also names the site")
 	flags.StringVar(&o.name, "name", "", "the `NAME` of a new gateway, or of the one that this card replaces")
 	flags.BoolVar(&o.first, "first", false, "start the site with this card, if no other card has its data")
 	flags.BoolVar(&o.downgrade, "downgrade", false, "install this version even if the gateway has a newer one")
+	flags.BoolVar(&o.keepPasswords, "keep-passwords", false, "confirm that the site's directory has no password that was revoked")
 	flags.SetOutput(out)
 	flags.Usage = func() {
 		fmt.Fprint(out, usage)

@@ -4,12 +4,9 @@ import (
 	"crypto/x509"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
-	"cistern/agent/access"
-	"cistern/agent/config"
 	"cistern/bridge/auth/certs/certstest"
 	"cistern/gossip/base/await"
 )
@@ -35,8 +32,8 @@ func TestCertificates(t *testing.T) {
 	first, second := flash(t, "hostname: pi-1"), flash(t, "hostname: pi-2")
 	w.run("pi-1", true, first, kafka)
 	w.run("pi-2", false, second)
-	original := w.checkCertificate(first, "pi-1", "pi-1.local", "cistern-site-vip.local")
-	if c := w.checkCertificate(second, "pi-2.local", "cistern-site-vip.local"); c.IsCA || c.VerifyHostname("pi-1.local") == nil {
+	original := w.checkCertificate(first, "pi-1", "pi-1.local", w.vipName())
+	if c := w.checkCertificate(second, "pi-2.local", w.vipName()); c.IsCA || c.VerifyHostname("pi-1.local") == nil {
 		t.Error("a stolen card can pose as another gateway")
 	}
 
@@ -67,32 +64,5 @@ func TestOwnCertificateIsNotReplaced(t *testing.T) {
 	expect(t, w.run("gateway-1", true, drive), "--cafile CA_FILE")
 	if readFiles(t, drive)["cistern/site/tls.pem"] != readFiles(t, w.site)[certFile] {
 		t.Error("the card does not have the operator's certificate")
-	}
-}
-
-// The ACL is tested as generated, and with the example in its comments.
-func TestACL(t *testing.T) {
-	w := newWorkstation(t)
-	w.run("gateway-1", true, flash(t, ""), kafka)
-	withExample := strings.NewReplacer("# user ", "user ", "# topic ", "topic ").Replace(aclTemplate)
-	for _, text := range []string{aclTemplate, withExample} {
-		writeFiles(t, w.site, map[string]string{aclFile: text})
-		conf, _, err := config.LoadForSDCard(w.site, "")
-		await.NoError(t, err)
-		acls, err := access.OpenACLs(&conf.MQTT)
-		await.NoError(t, err)
-		device := acls[conf.MQTT.ACLFile].Permissions(deviceUser, "c")
-		admin := acls[conf.MQTT.ACLFile].Permissions(adminUser, "c")
-		for claim, holds := range map[string]bool{
-			"a device publishes anywhere":      device.MayPublishAll("#"),
-			"a device reads its own topics":    device.MayReceive("device/config"),
-			"a device reads no other topics":   !device.MayReceive("plant/temp"),
-			"the example lets a device listen": device.MayReceive("plant/commands/stop") == (text == withExample),
-			"the admin uses all topics":        admin.MayReceiveAll("#") && admin.MayPublishAll("#"),
-		} {
-			if !holds {
-				t.Errorf("not true: %s, with\n%s", claim, text)
-			}
-		}
 	}
 }

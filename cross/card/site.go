@@ -1,7 +1,7 @@
 package main
 
 import (
-	"crypto/rand"
+	_ "embed"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -11,15 +11,20 @@ import (
 	"slices"
 	"strings"
 
+	"cistern/agent/admin/useradmin/cardusers"
 	"cistern/agent/config"
 	"cistern/agent/config/configdata"
 	"cistern/agent/install/service"
 	"cistern/agent/site/setup"
 	"cistern/bridge/auth/operator"
+	"cistern/bridge/auth/userlist"
 	"cistern/bridge/auth/users"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/transport/sitekey"
 )
+
+// defaultSiteDir is in the home directory. It does not name its site, since every site would have that name.
+const defaultSiteDir = "cistern-site"
 
 // Names in a site's directory, besides the config and the site key.
 const (
@@ -27,7 +32,7 @@ const (
 	packagesDir    = "packages" // each version that went onto a card
 	usersFile      = "users"
 	aclFile        = "acl"
-	deviceUser     = "device"
+	firstDevice    = "sensor-1" // for the first reading
 	adminUser      = "admin"
 	passwordSuffix = ".password" // follows the name of a user; these files never go onto a card
 	// unusedFile exists until the site has its first card. A directory that has lost files, or was put together
@@ -76,22 +81,13 @@ brokers = []
 topic = "` + config.SiteTopic + `"
 `
 
-// aclTemplate lets devices write to all topics, because MQTT 3.1.1 can't tell a sensor that its topic is denied.
-const aclTemplate = `# Who may use which topics; see docs/guides/secure.md. Comments need a line of their own.
+// aclTemplate gives each device the topics with its name. The package has it as an example.
+//
+//go:embed acl
+var aclTemplate string
 
-# Every user may publish to all topics, and read those that start with its name, such as device/config.
-# Rules for a user add to these. To limit what devices may publish, delete the next line, and give each user its topics.
-pattern write #
-pattern read %u/#
-
-# For people: reads everything, and may pause the drain in the web UI. Never use it without TLS.
-user admin
-topic readwrite #
-
-# To let a device subscribe to other topics, add lines like these:
-# user device
-# topic read plant/commands/#
-`
+// zigbee2mqttUser has a section in aclTemplate. It starts as a removed user, so that the section names no unknown one.
+const zigbee2mqttUser = "zigbee2mqtt"
 
 const overlayTemplate = `# The options of this gateway. They override those in cistern.toml.
 
@@ -109,6 +105,7 @@ const gitignore = `# Secrets must not be in git. Keep a copy in a safe place.
 *.key
 *.nmconnection
 users
+users.token
 *password*
 
 # These are only large.
@@ -127,29 +124,43 @@ func isSiteDir(dir string) bool {
 	return err == nil
 }
 
-// createSiteDir creates the directory of a new site, or starts over if that was interrupted.
-func createSiteDir(dir string, brokers []string) error {
+// createSiteDir creates the directory of a new site, or starts over if that was interrupted. It returns the site's name.
+func createSiteDir(dir string, brokers []string) (name string, err error) {
 	s := &siteDir{dir: dir}
 	if existing, _ := os.ReadDir(dir); len(existing) > 0 && !s.isUnused() {
-		return fmt.Errorf("%s is not empty, and has no %s: pass another directory with --site", dir, config.MainFile)
+		return "", fmt.Errorf("%s is not empty, and has no %s: pass another directory with --site", dir, config.MainFile)
 	}
-	if siteName(dir) == "" {
-		return fmt.Errorf("the site and its Kafka topic are named after %s, so that name needs letters from a to z, or digits", dir)
+	key, err := sitekey.Generate()
+	if err != nil {
+		return "", err
 	}
+	switch name = siteName(dir); name {
+	case "":
+		return "", fmt.Errorf("the site and its Kafka topic are named after %s, so that name needs letters from a to z, or digits", dir)
+	case defaultSiteDir:
+		name = setup.UniqueName(key)
+	}
+	if err := checkNameIsFree(name, dir, nil); err != nil {
+		return "", err
+	}
+	return name, s.create(name, key, brokers)
+}
+
+func (s *siteDir) create(name string, key sitekey.Key, brokers []string) error {
 	operatorKey, _ := operator.DefaultPath()
 	owner, err := operator.LoadOrCreate(operatorKey)
 	if err != nil {
 		return err
 	}
-	text, err := withBrokers(fmt.Appendf(nil, configTemplate, siteName(dir), owner.Public()), brokers)
+	text, err := withBrokers(fmt.Appendf(nil, configTemplate, name, owner.Public()), brokers)
 	if err != nil {
 		return err
 	}
-	files, err := newSiteFiles()
+	files, err := newSiteFiles(key)
 	if err != nil {
 		return err
 	}
-	if err := atomicfile.MkdirAll(dir, 0o700); err != nil {
+	if err := atomicfile.MkdirAll(s.dir, 0o700); err != nil {
 		return err
 	}
 	if err := os.WriteFile(s.path(unusedFile), nil, 0o600); err != nil { // first, and without a temporary file: see above
@@ -160,29 +171,29 @@ func createSiteDir(dir string, brokers []string) error {
 			return err
 		}
 	}
-	if err := errors.Join(s.createCA(), s.createPlaceholder()); err != nil {
+	if err := errors.Join(s.createCA(), s.createPlaceholder(), cardusers.Register(name, s.path(usersFile))); err != nil {
 		return err
 	}
 	return atomicfile.WriteBytes(s.path(config.MainFile), text) // last: see isSiteDir
 }
 
 // newSiteFiles returns the site key, the users and the other small files of a new site, by name.
-func newSiteFiles() (map[string]string, error) {
-	key, err := sitekey.Generate()
-	if err != nil {
-		return nil, err
-	}
+func newSiteFiles(key sitekey.Key) (map[string]string, error) {
 	files := map[string]string{setup.KeyFile: string(key.Line()), aclFile: aclTemplate, ".gitignore": gitignore}
-	for _, user := range []string{adminUser, deviceUser} {
-		password := strings.ToLower(rand.Text())
+	hashes := map[string]string{zigbee2mqttUser: userlist.Removed}
+	for _, user := range []string{adminUser, firstDevice} {
+		password := users.RandomPassword()
 		hash, err := users.Hash(password, true)
 		if err != nil {
 			return nil, err
 		}
-		files[usersFile] += user + ":" + hash + "\n"
+		hashes[user] = hash
 		files[user+passwordSuffix] = password + "\n"
 	}
-	return files, nil
+	all := users.Parse(usersFile, nil)
+	err := all.SetHashes(hashes)
+	files[usersFile] = string(all.Text())
+	return files, err
 }
 
 func openSiteDir(dir string) (*siteDir, error) {

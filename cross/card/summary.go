@@ -46,6 +46,7 @@ func (c *command) printSummary(conf *config.Config) {
 	c.printf("Eject it, and boot the Pi from it. Anyone with the card can read the site's keys.\n\n")
 	c.printPublish(conf)
 	c.printWebUI(conf)
+	c.printAddDevice(conf)
 	if len(conf.Uplink.Kafka.Brokers) > 0 {
 		c.printf("Check that Kafka has every reading:\n    go run ./agent/cistern verify --config %s\n", quote(c.site.path(config.MainFile)))
 	}
@@ -109,8 +110,7 @@ func (c *command) printRestart(conf *config.Config) {
 		c.printf("If the gateway still has its data, --first changes nothing. Otherwise:\n")
 	}
 	c.printf("It starts the site again, with the config, the ACL and the users (%s) in %s.\n", names, c.site.dir)
-	c.printf("Warning: changes made with `cistern user` and `cistern config` are lost, so these users' old passwords\n")
-	c.printf("work again, even if you have revoked them. Repeat the changes, or run `cistern restore` with a backup.\n")
+	c.printf("Changes made with `cistern config` are lost, also those to the ACL. Repeat them, or run `cistern restore` with a backup.\n")
 }
 
 // printPublish prefers a listener with TLS.
@@ -128,9 +128,9 @@ func (c *command) printPublish(conf *config.Config) {
 			secure = "-p " + port + " --cafile CA_FILE"
 		}
 	}
-	user, password := c.site.login(conf, deviceUser)
+	user, password := c.site.login(conf, firstDevice)
 	publish := func(listener string) {
-		c.printf("Publish a reading:\n    mosquitto_pub -h %s %s -u %s -P %s -q 1 -t plant/temp -m 21.5\n", c.address(conf), listener, user, password)
+		c.printf("Publish a reading:\n    mosquitto_pub -h %s %s -u %s -P %s -q 1 -t %[3]s/temp -m 21.5\n", c.address(conf), listener, user, password)
 	}
 	switch {
 	case secure != "" && plain != "":
@@ -153,6 +153,12 @@ func (c *command) printWebUI(conf *config.Config) {
 	if c.site.usesCA(conf.Status.CertFile) {
 		c.printf("  Your browser warns until you import the CA, %s.\n", c.site.path(caFile))
 	}
+}
+
+// printAddDevice prints the command that gives a device its own password and topics.
+func (c *command) printAddDevice(conf *config.Config) {
+	c.printf("Give each device its own user; see docs/guides/devices.md:\n")
+	c.printf("    go run ./agent/cistern user add NAME --generate --gateway %s --key-file %s\n", c.address(conf), quote(c.site.path(setup.KeyFile)))
 }
 
 // printFailover says how devices can follow a failover. The site can't choose an address by itself, since that might

@@ -1,7 +1,6 @@
 package setup
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"path/filepath"
@@ -52,23 +51,25 @@ const KeyFile = "site.key"
 
 // Spec describes a new site.
 type Spec struct {
-	Name     string // "" for the default
+	Name     string // Init accepts "" to keep the gateway's
 	KeyFile  string
 	Operator string // the public key; Init accepts "" for none
 	Gateways int
 }
 
+// UniqueName returns a name for a site whose owner has chosen none. Two sites with one name would share their Kafka
+// topics and their commands.
+func UniqueName(k sitekey.Key) string { return "site-" + k.Fingerprint()[:sitekey.ShortFingerprintLen] }
+
 // Text returns the local config for all gateways of the site.
 func (s *Spec) Text() string {
-	return fmt.Sprintf(configTemplate, s.site(), filepath.Base(s.KeyFile), s.Operator, s.Gateways, config.SiteTopic)
+	return fmt.Sprintf(configTemplate, s.Name, filepath.Base(s.KeyFile), s.Operator, s.Gateways, config.SiteTopic)
 }
 
 // Topic returns the Kafka topic of the default stream in the config that Text returns.
 func (s *Spec) Topic() string {
-	return kafkasink.TopicName(config.SiteTopic, s.site(), metadata.DefaultStream)
+	return kafkasink.TopicName(config.SiteTopic, s.Name, metadata.DefaultStream)
 }
-
-func (s *Spec) site() string { return cmp.Or(s.Name, config.Default().Gateway.Site) }
 
 // checkNoSite returns an error if the gateway cannot start a new site.
 func (g *Gateway) checkNoSite() error {

@@ -43,4 +43,5 @@ contents:
   - {src: docs/reference/*.md, dst: /usr/share/doc/cistern/docs/reference/, file_info: *text}
   - {src: docs/reference/openapi.yaml, dst: /usr/share/doc/cistern/docs/reference/openapi.yaml, file_info: *text}
   - {src: agent/config/sample.toml, dst: /usr/share/doc/cistern/examples/cistern.toml, file_info: *text}
+  - {src: cross/card/acl, dst: /usr/share/doc/cistern/examples/, file_info: *text}
   - {src: cross/packaging/deb/gpio.conf, dst: /usr/share/doc/cistern/examples/, file_info: *text}
