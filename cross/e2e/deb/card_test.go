@@ -159,15 +159,15 @@ func TestCardsFormOneSite(t *testing.T) {
 		return fmt.Sprintf("curl -s --cacert %s/ca.pem -u %s:%s ", d.site, user, d.run("tr -d '\\n' <plant-7/"+user+".password"))
 	}
 	webUI := printed(t, firstOut, "https://")
-	history := "'" + webUI + "/api/v1/topics/messages?topic=plant/temp'"
+	history := "'" + webUI + "/api/v1/topics/messages?topic=sensor-1/temp'"
 	pause := `-w '%{http_code}' -d '{"partition":-1,"on":true}' ` + webUI + "/api/v1/drain/pause"
 	laptop.checkOutput(curl("admin")+history, "21.5")
 	laptop.checkOutput("curl -sk -w '%{http_code}' "+webUI+"/metrics", "401")
 
 	t.Log("the password of a sensor without TLS can publish, but gives no access to the site")
-	laptop.run("mosquitto_pub -h pi.local -u device -P " + d.run("tr -d '\\n' <plant-7/device.password") + " -q 1 -t plant/temp -m 22")
-	laptop.runFailing(curl("device") + history + " | grep 21.5")
-	laptop.checkOutput(curl("device")+pause, "403")
+	laptop.run("mosquitto_pub -h pi.local -u sensor-1 -P " + d.run("tr -d '\\n' <plant-7/sensor-1.password") + " -q 1 -t sensor-1/temp -m 22")
+	laptop.runFailing(curl("sensor-1") + history + " | grep 21.5")
+	laptop.checkOutput(curl("sensor-1")+pause, "403")
 	laptop.checkOutput(curl("admin")+pause, "200")
 	d.run("cistern drain resume --gateway pi.local")
 
@@ -199,5 +199,5 @@ func TestCardsFormOneSite(t *testing.T) {
 	replacement.checkOutput(until("cistern partitions | grep '^mqtt/0 .* 3 of 3'")+"; "+siteID, site)
 	laptop.run("systemctl restart avahi-daemon; " + until("getent hosts pi.local")) // it remembers the previous address
 	laptop.run(printed(t, replacementOut, "mosquitto_pub"))
-	replacement.checkOutput("cistern tail plant/temp --from beginning --follow=false | wc -l", "5\n")
+	replacement.checkOutput("cistern tail sensor-1/temp --from beginning --follow=false | wc -l", "5\n")
 }

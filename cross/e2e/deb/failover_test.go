@@ -92,7 +92,7 @@ func TestDevicesFailOver(t *testing.T) {
 	t.Log(report)
 	result, err := ledger.Compare(func(visit func(topic string, payload []byte)) error {
 		return fakekafka.NewReader(kafka).Each(within(t, maxStep), siteDir+"."+stream, func(r fakekafka.Record) {
-			if r.Key != "plant/temp" {
+			if r.Key != "sensor-1/temp" {
 				visit(r.Key, r.Value)
 			}
 		})
@@ -195,7 +195,7 @@ func (d tlsDevice) connect() (mqtt.Client, <-chan struct{}, error) {
 	}
 	lost := make(chan struct{})
 	client := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("ssl://" + virtualIP + ":8883").SetCustomOpenConnectionFn(dial).
-		SetClientID(d.id).SetUsername("device").SetPassword(strings.TrimSpace(string(read("device.password")))).
+		SetClientID(d.id).SetUsername("admin").SetPassword(strings.TrimSpace(string(read("admin.password")))).
 		SetAutoReconnect(false).SetConnectionLostHandler(func(mqtt.Client, error) { close(lost) }))
 	token := client.Connect()
 	token.Wait()

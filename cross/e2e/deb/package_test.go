@@ -47,7 +47,7 @@ func TestPackageHasAllFiles(t *testing.T) {
 	for _, want := range []string{
 		"-rwxr-xr-x root/root ", "/usr/bin/cistern\n", "/lib/systemd/system/cistern.service\n", "/usr/lib/sysusers.d/cistern.conf\n",
 		"./etc/cistern/cistern.toml\n", "/man1/cistern.1.gz\n", "/man1/cistern-site-init.1.gz\n", "/man5/cistern.toml.5.gz\n",
-		"/completions/cistern\n", "/_cistern\n", "/cistern.fish\n", "/examples/gpio.conf\n", "/doc/cistern/copyright\n",
+		"/completions/cistern\n", "/_cistern\n", "/cistern.fish\n", "/examples/gpio.conf\n", "/examples/acl\n", "/doc/cistern/copyright\n",
 		"/doc/cistern/licenses.txt\n", "/doc/cistern/docs/guides/operate.md\n", "/system/cistern-poweroff.path\n", "/usr/lib/sysctl.d/60-cistern.conf\n",
 		"/usr/lib/modules-load.d/cistern.conf\n",
 	} {

@@ -350,7 +350,7 @@ func (c *container) awaitCloudInit() {
 func (c *container) publish(n int) {
 	c.t.Helper()
 	await.True(c.t, func() bool { _, err := c.workstation.try("cistern status --gateway " + c.ip); return err == nil }, "the address %s", c.ip)
-	c.workstation.run(fmt.Sprintf(`mosquitto_pub -h %s -u device -P $(cat plant-7/device.password) -q 1 -t plant/press -m '{"n":%d}'`, c.ip, n))
+	c.workstation.run(fmt.Sprintf(`mosquitto_pub -h %s -u sensor-1 -P $(cat plant-7/sensor-1.password) -q 1 -t sensor-1/press -m '{"n":%d}'`, c.ip, n))
 }
 
 // variant returns a package with another version. A script can change its files.

@@ -63,9 +63,10 @@ func threeSteps(t *testing.T, arch, ip string) {
 	l.run(publishOne)
 
 	ledger := rig.NewLedger()
-	password := regexp.MustCompile(`-P (\S+)`).FindStringSubmatch(publishOne)[1]
+	password := regexp.MustCompile(`as admin with the password (\w+)`).FindStringSubmatch(out)[1] // the fleet uses many topics
+	site := regexp.MustCompile(`of the site (\S+)\.`).FindStringSubmatch(out)[1]
 	fleet := rig.StartFleet(t.Context(), b.ports[mqttPort], ledger, devices, 10*publishInterval, waitForBoot, func(d *rig.Device) {
-		d.Configure = func(o *mqtt.ClientOptions) { o.SetUsername("device").SetPassword(password) }
+		d.Configure = func(o *mqtt.ClientOptions) { o.SetUsername("admin").SetPassword(password) }
 	})
 	must(t, ledger.AwaitAcked(within(t, maxStep), ackedFirst))
 	b.cutPowerDuringWrite(maxWrites, seed(t))
@@ -81,8 +82,8 @@ func threeSteps(t *testing.T, arch, ip string) {
 
 	var readings []string
 	result, err := ledger.Compare(func(visit func(topic string, payload []byte)) error {
-		return fakekafka.NewReader(kafka.Addr()).Each(within(t, maxStep), "cistern-site."+stream, func(r fakekafka.Record) {
-			if r.Key == "plant/temp" {
+		return fakekafka.NewReader(kafka.Addr()).Each(within(t, maxStep), site+"."+stream, func(r fakekafka.Record) {
+			if r.Key == "sensor-1/temp" {
 				readings = append(readings, string(r.Value))
 			} else {
 				visit(r.Key, r.Value)
@@ -94,7 +95,7 @@ func threeSteps(t *testing.T, arch, ip string) {
 		t.Errorf("got %+v and the readings %q, want each acknowledged message once and in order, and 21.5", result, readings)
 	}
 	report := l.run(untilKnown(printed(t, out, "go run ./agent/cistern verify")))
-	checkContains(t, "cistern verify", report, []string{"cistern-site", " " + human.Count(result.Arrived+1) + " "})
+	checkContains(t, "cistern verify", report, []string{site, " " + human.Count(result.Arrived+1) + " "})
 	t.Log(report)
 
 	t.Log("the power-off request for a held button")
