@@ -74,11 +74,21 @@ func (l *Log) isCurrent() bool {
 	return l.inSync && l.log.EndOffset() <= hw
 }
 
-// isJustBack reports whether this gateway reaches its site again after a recent lapse. Its metadata may still say that it leads
+// isJustBack reports whether this gateway reaches its site again after it was out of touch. Its metadata may still say that it leads
 // or is in sync, while the others acknowledge records without it.
 func (l *Log) isJustBack() bool {
 	_, isRecent := l.cfg.Replicas.LastLapse()
-	return isRecent && !l.isOnlyReplica() && l.VerifiedUntil().After(time.Now())
+	wasOutOfTouch := isRecent || l.isLeftBehind()
+	return wasOutOfTouch && !l.isOnlyReplica() && l.VerifiedUntil().After(time.Now())
+}
+
+// isLeftBehind reports whether the local replica counts as in sync, but lacks committed records. That happens without a lapse
+// if a link passes only small packets.
+func (l *Log) isLeftBehind() bool {
+	hw := l.HighWatermark()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.inSync && l.log.EndOffset() < hw
 }
 
 // refreshSources returns the responsive gateways that may know a newer high watermark than this one. That is

@@ -1,12 +1,14 @@
 package sitelog
 
 import (
+	"log/slog"
 	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/segstore"
 )
 
 func refresh(log *Log) {
@@ -291,4 +293,31 @@ func TestStopWaiting(t *testing.T) {
 			})
 		})
 	}
+}
+
+// stuck has a replica that counts as in sync, but receives nothing. It stands for a gateway whose link passes only small
+// packets, and is the replica of a partition to which nothing is produced.
+type stuck struct{ Replicas }
+
+func (s stuck) Readable(p metadata.PartitionID) (*segstore.Log, bool) {
+	p.Partition++
+	log, _ := s.Replicas.Readable(p)
+	return log, true
+}
+
+func TestRefreshWithStuckReplica(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 3, 2, 3)
+		n := site.state(p).Leader%3 + 1
+		site.logs[0] = New(Config{Replicas: stuck{site.Gateways[n-1].Replicas}, Peers: testPeers{site, n}, Logger: slog.New(slog.DiscardHandler)})
+		log := site.open(0, p)
+		site.produce(p, 1)
+		time.Sleep(time.Minute) // no lapse is recent
+		<-log.Verify()
+		site.produce(p, 1)
+		refresh(log)
+		if hw := log.HighWatermark(); hw != site.next {
+			t.Errorf("high watermark %d, want %d", hw, site.next)
+		}
+	})
 }
