@@ -11,8 +11,8 @@ import (
 // typographicQuotes lists the quotes that word processors, chat apps and web pages substitute for plain ones.
 const typographicQuotes = "“”„‟«»‘’‚‛′″"
 
-// explainCharacter rewrites a syntax error if its line contains a typographic quote, a no-break space or
-// invalid UTF-8.
+// explainCharacter rewrites a syntax error if its line contains a typographic quote, a no-break space, a zero
+// byte or invalid UTF-8.
 func explainCharacter(e *configdata.Error, line string) {
 	for i, r := range line {
 		_, size := utf8.DecodeRuneInString(line[i:])
@@ -23,6 +23,9 @@ func explainCharacter(e *configdata.Error, line string) {
 			hint = "save the file as UTF-8"
 		case r == utf8.RuneError && size == 1:
 			e.Problem = fmt.Sprintf("the byte 0x%02X is not UTF-8", line[i])
+			hint = "save the file as UTF-8"
+		case r == 0:
+			e.Problem = "this is a zero byte, as in UTF-16 without a byte order mark"
 			hint = "save the file as UTF-8"
 		case r == '\u00a0':
 			e.Problem = "this is a no-break space; only plain spaces are allowed"

@@ -24,13 +24,10 @@ func utf16Text(s string, bigEndian bool) string {
 func TestTextFromWindowsIsRead(t *testing.T) {
 	const text = "[gateway]\r\nname = \"Halle Süd 🏭\"\r\n"
 	for name, file := range map[string]string{
-		"line ends":                      text,
-		"byte order mark":                "\ufeff" + text,
-		"UTF-16 from PowerShell":         utf16Text("\ufeff"+text, false),
-		"UTF-16 without a mark":          utf16Text(text, false),
-		"UTF-16, big endian":             utf16Text("\ufeff"+text, true),
-		"UTF-16, big endian, no mark":    utf16Text(text, true),
-		"UTF-16 that lost its last byte": utf16Text(text, false) + "\r",
+		"line ends":              text,
+		"byte order mark":        "\ufeff" + text,
+		"UTF-16 from PowerShell": utf16Text("\ufeff"+text, false),
+		"UTF-16, big endian":     utf16Text("\ufeff"+text, true),
 	} {
 		c, err := Parse("f", []byte(file))
 		if err != nil || c.Gateway.Name != "Halle Süd 🏭" {
@@ -57,6 +54,8 @@ func TestSyntaxErrorNamesWrongCharacter(t *testing.T) {
 		"curly quotes":        {"[gateway]\r\nname = ”a”\r\n", 2, 8, "curly quote ”"},
 		"closing curly quote": {"[gateway]\nname = \"a”\nsite = \"b\"\n", 2, 10, "curly quote ”"},
 		"key in curly quotes": {"‘a’ = 1", 1, 1, "curly quote ‘"},
+		"UTF-16, no mark":     {utf16Text("[gateway]\r\n", false), 1, 2, "UTF-16 without a byte order mark"},
+		"big endian, no mark": {utf16Text("# a\r\n", true), 1, 1, "UTF-16 without a byte order mark"},
 		"from a web page":     {"[gateway]\nname\u00a0= \"a\"\n", 2, 5, "no-break space"},
 	} {
 		for _, overlay := range []bool{false, true} {

@@ -51,6 +51,17 @@ func TestSaveAndLoad(t *testing.T) {
 	}
 }
 
+func TestKeyFromNotepad(t *testing.T) {
+	k := newKey(t, "anna")
+	path := filepath.Join(t.TempDir(), "operator.key")
+	if err := os.WriteFile(path, []byte("\ufeff"+privateFormat.Encode(k.private.Seed())+" anna \r\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := Load(path); err != nil || got.Public() != k.Public() {
+		t.Errorf("got the error %v, or another key", err)
+	}
+}
+
 func TestKeyIsNotPrinted(t *testing.T) {
 	k := newKey(t, "anna")
 	j, err := json.Marshal(struct{ K *Key }{k})

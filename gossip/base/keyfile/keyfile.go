@@ -8,14 +8,13 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"strings"
 
-	"cistern/gossip/base/sys"
-
 	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/sys"
+	"cistern/gossip/base/textfile"
 )
 
 // Format describes the text encoding of one kind of key.
@@ -57,7 +56,7 @@ func (f *Format) Decode(line string) ([]byte, error) {
 }
 
 // Read returns the contents of a key file. It rejects files that other users can read. Other errors come from
-// the file system, such as [fs.ErrNotExist].
+// [textfile.Read], such as [fs.ErrNotExist].
 func (f *Format) Read(path string) (string, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -75,7 +74,7 @@ func (f *Format) Read(path string) (string, error) {
 		return "", fmt.Errorf("%s: %s has mode %04o, %s could have read it; run: %s"+
 			" (and create a new key if others had access)", f.Name, path, mode.Perm(), cmp.Or(sys.ExposedTo(st), "others"), sys.ProtectCommand(path))
 	}
-	b, err := io.ReadAll(io.LimitReader(file, maxFileBytes))
+	b, err := textfile.ReadOpen(file, maxFileBytes)
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", f.Name, err)
 	}

@@ -1,5 +1,4 @@
-// Package textfile reads small files that people edit while the gateway is running, and detects changes to
-// them.
+// Package textfile reads the small files that people supply or edit, and detects changes to them.
 //
 // Such a file may come from any editor on any operating system, may be replaced at any time, and may be
 // incomplete.
@@ -7,50 +6,47 @@ package textfile
 
 import (
 	"bytes"
-	"encoding/binary"
 	"fmt"
 	"io"
 	"os"
-	"unicode/utf16"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
-// Read returns the contents of a file, converted to UTF-8 by [Plain]. It returns an error if the file is
-// larger than maxBytes bytes. Other errors come from the file system.
+// Read returns the contents of a file, converted by [Plain]. It returns an error if the file is larger than maxBytes
+// bytes, or is not text: see [ErrNotText]. Other errors come from the file system.
 func Read(path string, maxBytes int64) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	if info, err := f.Stat(); err == nil && info.Size() > maxBytes {
-		return nil, fmt.Errorf("%s is %d bytes; at most %d are allowed", path, info.Size(), maxBytes)
-	}
-	text, err := io.ReadAll(io.LimitReader(f, maxBytes+1)) // pipes and devices have no size
-	if int64(len(text)) > maxBytes {
-		return nil, fmt.Errorf("%s exceeds the limit of %d bytes", path, maxBytes)
-	}
-	return Plain(text), err
+	return ReadOpen(f, maxBytes)
 }
 
-// Plain converts text to UTF-8 without a byte order mark. It accepts UTF-16, which Notepad and PowerShell
-// write on Windows.
+// ReadOpen is like [Read] for a file that is open, and returns the same errors.
+func ReadOpen(f *os.File, maxBytes int64) ([]byte, error) {
+	if info, err := f.Stat(); err == nil && info.Size() > maxBytes {
+		return nil, fmt.Errorf("%s is %d bytes; at most %d are allowed", f.Name(), info.Size(), maxBytes)
+	}
+	content, err := io.ReadAll(io.LimitReader(f, maxBytes+1)) // pipes and devices have no size
+	if err != nil {
+		return nil, err
+	}
+	if int64(len(content)) > maxBytes {
+		return nil, fmt.Errorf("%s exceeds the limit of %d bytes", f.Name(), maxBytes)
+	}
+	text := Plain(content)
+	if bytes.IndexByte(text, 0) >= 0 {
+		return nil, notText(f.Name(), content)
+	}
+	return text, nil
+}
+
+// Plain returns text that starts with a byte order mark, as Notepad and PowerShell write it, as UTF-8 without the mark.
+// Anything else stays as it is, even if it is not valid UTF-8.
 func Plain(b []byte) []byte {
-	// Without a byte order mark, UTF-16 is recognized by the zero byte in its first character.
-	looksLittleEndian := len(b) > 1 && b[0] != 0 && b[1] == 0
-	looksBigEndian := len(b) > 1 && b[0] == 0 && b[1] != 0
-	var order binary.ByteOrder
-	switch {
-	case bytes.HasPrefix(b, []byte{0xff, 0xfe}) || looksLittleEndian:
-		order = binary.LittleEndian
-	case bytes.HasPrefix(b, []byte{0xfe, 0xff}) || looksBigEndian:
-		order = binary.BigEndian
-	}
-	if order != nil {
-		units := make([]uint16, len(b)/2)
-		for i := range units {
-			units[i] = order.Uint16(b[2*i:])
-		}
-		b = []byte(string(utf16.Decode(units)))
-	}
-	return bytes.TrimPrefix(b, []byte("\ufeff"))
+	text, _, _ := transform.Bytes(unicode.BOMOverride(transform.Nop), b) // cannot fail: it replaces invalid UTF-16
+	return text
 }

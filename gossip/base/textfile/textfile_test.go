@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,7 +18,10 @@ func TestRead(t *testing.T) {
 		"\ufeffa\r\n":           "a\r\n",
 		"\xff\xfea\x00\xe4\x00": "aä",
 		"\xfe\xff\x00a\x00\xe4": "aä",
-		"a\x00b\x00":            "ab",
+		"gr\xf6\xdfe":           "gr\xf6\xdfe", // Windows-1252, which the caller names
+		"\ufeffgr\xf6\xdfe":     "gr\xf6\xdfe",
+		"\xff\xfe":              "",
+		"a":                     "a",
 		"":                      "",
 	} {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -35,6 +39,35 @@ func TestRead(t *testing.T) {
 	}
 	if _, err := Read("/dev/zero", 100); err == nil {
 		t.Error("Read accepted an endless file")
+	}
+}
+
+func TestPlainLeavesBinaryAlone(t *testing.T) {
+	for _, content := range []string{"a\x00b\x00", "\x00a\x00b", "\x30\x82\xff\xfe\x00", "\xff", "\xef\xbb", strings.Repeat("\x80\x00", 5000)} {
+		if got := Plain([]byte(content)); string(got) != content {
+			t.Errorf("%.20q has become %.20q", content, got)
+		}
+	}
+}
+
+// The certificates and keys that Windows exports are tested in bridge/auth/certs.
+func TestTextWithZeroBytesIsAnError(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "file")
+	for name, content := range map[string]string{
+		"little endian":            "a\x00b\x00",
+		"big endian":               "\x00a\x00b",
+		"starts like DER":          "0\x000\x00",
+		"starts outside ASCII":     "\xac\x20\n\x00",
+		"appended with PowerShell": "a\n\xff\xfeb\x00",
+		"UTF-32":                   "\xff\xfe\x00\x00a\x00\x00\x00",
+	} {
+		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		got, err := Read(path, 100)
+		if !errors.Is(err, ErrNotText) || !strings.Contains(err.Error(), path+" is not UTF-8 text: it has zero bytes, as UTF-16") {
+			t.Errorf("%s: got %q, %v; want an error that names UTF-16", name, got, err)
+		}
 	}
 }
 
