@@ -37,6 +37,25 @@ func TestCheckWarns(t *testing.T) {
 	}
 }
 
+func TestCheckNamesSpaceAfterSecret(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "secret")
+	await.NoError(t, os.WriteFile(file, []byte("secret \r\n"), 0o600))
+	const kafka = "[uplink.kafka]\nbrokers = ['127.0.0.1:1']\ntls.enabled = true\n"
+	for _, toml := range []string{
+		kafka + "sasl = { mechanism = 'PLAIN', user = 'u', password_file = %q }",
+		kafka + "sasl = { mechanism = 'OAUTHBEARER', token_file = %q }",
+		kafka + "[uplink.proxy]\nurl = 'http://127.0.0.1:1'\nuser = 'u'\npassword_file = %q",
+		"[uplink.mqtt]\nurl = 'mqtts://127.0.0.1:1'\nclient_id = 'c'\nuser = 'u'\npassword_file = %q",
+		"[[bridge]]\nname = 'b'\nurl = 'mqtts://127.0.0.1:1'\nclient_id = 'c'\ntopics = ['a/#']\nuser = 'u'\npassword_file = %q",
+	} {
+		c, err := config.Parse("test", fmt.Appendf(nil, toml, file))
+		await.NoError(t, err)
+		if warnings, err := Config(c); err != nil || !strings.Contains(strings.Join(warnings, "\n"), file+" ends with a space") {
+			t.Errorf("%s: got %q, %v; want a warning about the space", toml, warnings, err)
+		}
+	}
+}
+
 func TestCheckWarnsAboutVirtualIP(t *testing.T) {
 	cert, key := certstest.New(t, "plant").Issue("gateways") // for 127.0.0.1
 	for toml, want := range map[string]string{

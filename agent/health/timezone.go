@@ -30,7 +30,7 @@ func ConfigFaults(c *config.Config) (all []string) {
 	if fault := zoneWarning(&c.Uplink); fault != "" {
 		all = append(all, fault)
 	}
-	return all
+	return append(all, secretFaults(c)...)
 }
 
 // zoneWarning returns a warning if the uplink's limits use local time but TZ does not name a known time zone.

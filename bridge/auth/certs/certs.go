@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"unicode/utf8"
 
 	"cistern/gossip/base/sys"
 
@@ -106,6 +107,23 @@ func readPassword(path, previous string) (string, error) {
 	return password, err
 }
 
+// SecretFault describes a mistake in the file of a password or a token that nobody sees in an editor, and that the
+// server only reports as a wrong password. It returns "" if there is none, or the file can't be read. The secret is
+// still used as it is, since a password may be like that.
+func SecretFault(path string) string {
+	secret, _ := readPassword(path, "") // Client.Open returns the error
+	visible := strings.TrimSpace(secret)
+	switch {
+	case !utf8.ValidString(secret):
+		return fmt.Sprintf("the secret in %s is not in UTF-8, but in another encoding such as Windows-1252: save the file as UTF-8", path)
+	case secret == visible:
+		return ""
+	case strings.HasPrefix(secret, visible):
+		return fmt.Sprintf("the secret in %s ends with a space, as `echo SECRET > FILE` writes it on Windows: remove the space", path)
+	}
+	return fmt.Sprintf("the secret in %s starts with a space or an empty line: remove that", path)
+}
+
 // Load reads the files once and returns the configuration, or nil if TLS is disabled. It returns an error if
 // a file is invalid. Other errors come from the file system.
 func (c Client) Load() (*tls.Config, error) {
@@ -174,8 +192,11 @@ func CheckUnencrypted(keyFile string, key []byte) error {
 // ReadPair reads a certificate and its key. It returns an error if they are invalid or don't match. Other errors
 // come from the file system.
 func ReadPair(certFile, keyFile string) (tls.Certificate, error) {
-	cert, certErr := textfile.Read(certFile, maxFileBytes)
-	key, keyErr := textfile.Read(keyFile, maxFileBytes)
+	cert, certErr := readPEM(certFile)
+	key, keyErr := readPEM(keyFile)
+	if certFile == keyFile {
+		keyErr = nil // it is the same error
+	}
 	if err := errors.Join(certErr, keyErr); err != nil {
 		return tls.Certificate{}, err
 	}

@@ -3,7 +3,6 @@ package certs
 import (
 	"bytes"
 	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"slices"
@@ -55,7 +54,7 @@ func CheckRevocations(file string, text []byte, cas []*x509.Certificate) (expiry
 func parseRevocations(file string, text []byte, cas []*x509.Certificate) (all revocations, expiry time.Time, err error) {
 	lists := pemBlocks(text, "X509 CRL")
 	if len(lists) == 0 {
-		return nil, expiry, fmt.Errorf("%s has no PEM revocation list; `openssl crl -inform DER -in FILE` converts one from DER", file)
+		return nil, expiry, fmt.Errorf("%s has no PEM revocation list", file)
 	}
 	// pem.Decode silently skips a corrupt block, which would make the certificates listed in it valid again.
 	if markers := max(bytes.Count(text, []byte("-BEGIN X509 CRL")), bytes.Count(text, []byte("-END X509 CRL"))); markers != len(lists) {
@@ -94,16 +93,6 @@ func (r revocations) add(der []byte, cas []*x509.Certificate) (nextUpdate time.T
 		r[revocation{issuer, c.SerialNumber.String()}] = true
 	}
 	return list.TBSCertList.NextUpdate, nil
-}
-
-// pemBlocks returns the contents of all PEM blocks of the given type.
-func pemBlocks(text []byte, kind string) (all [][]byte) {
-	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		if block.Type == kind {
-			all = append(all, block.Bytes)
-		}
-	}
-	return all
 }
 
 // trustStore decides which client certificates are accepted. It is immutable.
