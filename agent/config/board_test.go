@@ -32,6 +32,14 @@ led = { chip = "gpiochip0", line = 17 }
 	if c, err = Parse("f", []byte("board.led.name = 'ACT'")); err != nil || c.Board.LED != (board.LED{Name: "ACT"}) {
 		t.Errorf("LED by name: got %+v, %v", c.Board.LED, err)
 	}
+	for active, want := range map[string]board.LED{
+		"low":  {Name: "ACT", HasPolarity: true, Line: board.Line{ActiveLow: true}},
+		"high": {Name: "ACT", HasPolarity: true},
+	} {
+		if c, err = Parse("f", []byte("board.led = { name = 'ACT', active = '"+active+"' }")); err != nil || c.Board.LED != want {
+			t.Errorf("LED by name, active %s: got %+v, %v; want %+v", active, c.Board.LED, err, want)
+		}
+	}
 	if b := Default().Board; b.PowerFail.Chip != "" || b.Button.Chip != "" || b.LED != (board.LED{}) {
 		t.Errorf("default: got %+v, want no hardware", b)
 	}

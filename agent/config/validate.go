@@ -424,6 +424,7 @@ func (d *document) validateSASL(k *Kafka) {
 
 func (d *document) validateBoard(b *board.Config) {
 	d.require(b.LED.Name == "" || b.LED.Chip == "", "board.led.name", "keep one of them", "can't be used together with chip and line")
+	b.LED.HasPolarity = b.LED.Name != "" && d.isSet("board.led.active")
 	for table, chip := range map[string]string{"board.power_fail": b.PowerFail.Chip, "board.button": b.Button.Chip, "board.led": b.LED.Chip} {
 		named := d.isSet(table+".chip") || d.isSet(table+".name")
 		d.require(named || !d.hasOptionsIn(table), table, "`cistern board` lists the available hardware", "chip is missing")

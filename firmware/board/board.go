@@ -46,6 +46,8 @@ const buttonHold = 3 * time.Second
 type LED struct {
 	Name string `toml:"name"` // in /sys/class/leds: "ACT", "led0"
 	Line
+	// HasPolarity means that ActiveLow says whether a named LED is lit at brightness 0. Otherwise the board's model decides.
+	HasPolarity bool
 }
 
 // EventKind identifies what an Event reports.

@@ -118,7 +118,10 @@ func (b *Board) blinkLoop(setLight lightSwitch) {
 // openLight opens a named LED or a line. release restores or closes it.
 func openLight(l LED, root string, openLine lineOpener) (setLight lightSwitch, release func(), err error) {
 	if l.Name != "" {
-		return openNamedLED(filepath.Join(root, ledsDir, l.Name))
+		if !l.HasPolarity {
+			l.ActiveLow = isInverted(root, l.Name)
+		}
+		return openNamedLED(filepath.Join(root, ledsDir, l.Name), l.ActiveLow)
 	}
 	pin, release, err := openLine(l.Line)
 	if err != nil {
@@ -132,13 +135,13 @@ func openLight(l LED, root string, openLine lineOpener) (setLight lightSwitch, r
 const ledsDir = "sys/class/leds"
 
 // openNamedLED takes control of the LED by removing its kernel trigger. release restores the trigger.
-func openNamedLED(dir string) (setLight lightSwitch, release func(), err error) {
+func openNamedLED(dir string, activeLow bool) (setLight lightSwitch, release func(), err error) {
 	brightness := filepath.Join(dir, "brightness")
 	trigger := filepath.Join(dir, "trigger")
 	maxBrightness := read(dir, "max_brightness")
 	oldTrigger := ledTrigger(dir)
 	setLight = func(on bool) error {
-		if on {
+		if on != activeLow {
 			return os.WriteFile(brightness, []byte(maxBrightness), 0)
 		}
 		return os.WriteFile(brightness, []byte("0"), 0)

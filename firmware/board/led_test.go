@@ -83,6 +83,48 @@ func TestNamedLEDTriggerIsRestored(t *testing.T) {
 	})
 }
 
+func TestPolarityOfNamedLED(t *testing.T) {
+	const pi5, pi4 = "Raspberry Pi 5 Model B Rev 1.0\x00", "Raspberry Pi 4 Model B Rev 1.5\x00"
+	gpios := func(line, flags byte) string { return string([]byte{0, 0, 0, 13, 0, 0, 0, line, 0, 0, 0, flags}) }
+	act := LED{Name: "ACT"}
+	for name, test := range map[string]struct {
+		model, gpios string
+		led          LED
+		wantLit      string
+	}{
+		"Pi 5":                  {pi5, gpios(9, 1), act, "0"},
+		"Pi 5, another tree":    {pi5, "", act, "0"},
+		"Pi 500":                {"Raspberry Pi 500 Rev 1.0\x00", gpios(9, 1), act, "0"},
+		"CM5":                   {"Raspberry Pi Compute Module 5 Lite Rev 1.0\x00", gpios(9, 1), act, "0"},
+		"act_led_activelow=off": {pi5, gpios(9, 0), act, "1"},
+		"act_led_gpio=17":       {pi5, gpios(17, 1), act, "1"},
+		"Pi 5, the red LED":     {pi5, gpios(9, 1), LED{Name: "PWR"}, "1"},
+		"Pi 5, set to high":     {pi5, gpios(9, 1), LED{Name: "ACT", HasPolarity: true}, "1"},
+		"Pi 5, set to low":      {pi5, gpios(9, 1), LED{Name: "ACT", HasPolarity: true, Line: Line{ActiveLow: true}}, "0"},
+		"Pi 4":                  {pi4, gpios(42, 0), act, "1"},
+		"Pi 4, set to low":      {pi4, gpios(42, 0), LED{Name: "ACT", HasPolarity: true, Line: Line{ActiveLow: true}}, "0"},
+		"Pi Zero 2 W":           {"Raspberry Pi Zero 2 W Rev 1.0\x00", gpios(29, 1), act, "1"},
+		"without a device tree": {"", "", act, "1"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			dir := ledsDir + "/" + test.led.Name
+			root := writeFiles(t, map[string]string{
+				dir + "/trigger": "none [mmc0]", dir + "/max_brightness": "1",
+				"proc/device-tree/model": test.model, "proc/device-tree/leds/led-act/gpios": test.gpios,
+			})
+			b := open(Config{LED: test.led}, root, nil)
+			defer b.Close()
+			for _, p := range []Pattern{OK, SafeToCut} {
+				b.Show(p)
+				synctest.Sleep(time.Second)
+				if isLit := read(root, dir+"/brightness") == test.wantLit; isLit != (p == OK) {
+					t.Errorf("%s: a second into %q, the LED is lit: %t", name, p, isLit)
+				}
+			}
+		})
+	}
+}
+
 func TestRemovedLEDIsAProblem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		root := writeFiles(t, map[string]string{
