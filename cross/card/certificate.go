@@ -1,6 +1,8 @@
 package main
 
 import (
+	"crypto/rand"
+	"crypto/rsa"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -8,11 +10,11 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"cistern/agent/config"
 	"cistern/bridge/auth/certs"
 	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/textfile"
 )
 
 // The files for TLS. The CA's key never goes onto a card.
@@ -25,6 +27,8 @@ const (
 	certKeyFile = "tls.key"
 
 	placeholderName = "placeholder: each card gets its own certificate"
+
+	maxCertificateBytes = 1 << 20
 )
 
 func (s *siteDir) createPlaceholder() error {
@@ -33,13 +37,21 @@ func (s *siteDir) createPlaceholder() error {
 
 // usesCA reports whether a cert_file of the config is the placeholder, and not a certificate of the operator's.
 func (s *siteDir) usesCA(path string) bool {
-	pair, err := tls.LoadX509KeyPair(path, s.path(certKeyFile))
-	return err == nil && pair.Leaf.Subject.CommonName == placeholderName
+	text, _ := textfile.Read(path, maxCertificateBytes) // the check of the config reports an error
+	all := certs.ParseCertificates(text)
+	return len(all) > 0 && all[0].Subject.CommonName == placeholderName
 }
 
 func (s *siteDir) createCA() error {
-	return certs.Request{CommonName: "CA of " + siteName(s.dir), IsCA: true}.Issue(s.path(caFile), s.path(caKeyFile))
+	key, err := newKey()
+	if err != nil {
+		return err
+	}
+	return certs.Request{CommonName: "CA of " + siteName(s.dir), IsCA: true, Key: key}.Issue(s.path(caFile), s.path(caKeyFile))
 }
+
+// newKey returns the kind of key that all firmware accepts. Tasmota knows only RSA, and on an ESP8266 at most 2048 bits.
+func newKey() (*rsa.PrivateKey, error) { return rsa.GenerateKey(rand.Reader, 2048) }
 
 // openCA returns the site's CA. Deleting both of its files is the way to replace it.
 func (c *command) openCA() (*tls.Certificate, error) {
@@ -64,27 +76,41 @@ func isMissing(path string) bool {
 
 // addCertificate replaces the placeholder in the card's files with the gateway's own certificate. A gateway keeps that
 // as long as it fits, so browsers go on accepting it, and `cistern restore` finds nothing to change.
-func (c *command) addCertificate(conf *config.Config, files map[string]string) error {
+func (c *command) addCertificate(conf *config.Config, files map[string]string) (err error) {
 	dir := c.site.certificateDir(c.name)
 	files[certFile] = filepath.Join(dir, certFile)
 	files[certKeyFile] = filepath.Join(dir, certKeyFile)
 
 	// An address from DHCP can't be known, and the virtual IP is usually chosen after the cards are made.
-	hosts := []string{c.name, c.name + ".local", c.address(conf), conf.VIPName(), "localhost"}
+	hosts := []string{c.address(conf), conf.VIPName()}
 	if vip := conf.Site.VIP(); vip.IsValid() {
 		hosts = append(hosts, vip.Addr().String())
 	}
-	request := certs.Request{CommonName: c.name, Hosts: slices.Compact(hosts), Issuer: c.ca}
-	if pair, err := tls.LoadX509KeyPair(files[certFile], files[certKeyFile]); err == nil && fulfills(pair.Leaf, request) {
+	request := certs.GatewayRequest(c.name, hosts...)
+	request.Issuer = c.ca
+	cert, key := c.reusablePair(files[certFile], files[certKeyFile])
+	if key != nil && request.HasHostsIn(cert) {
 		return nil
 	}
+	if key == nil { // otherwise the key stays, because Tasmota identifies a gateway by it
+		if key, err = newKey(); err != nil {
+			return err
+		}
+	}
+	request.Key = key
 	if err := atomicfile.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
 	return request.Issue(files[certFile], files[certKeyFile])
 }
 
-func fulfills(cert *x509.Certificate, r certs.Request) bool {
-	isLacking := func(host string) bool { return cert.VerifyHostname(host) != nil }
-	return cert.CheckSignatureFrom(r.Issuer.Leaf) == nil && !slices.ContainsFunc(r.Hosts, isLacking)
+// reusablePair returns the gateway's certificate and key, or nil if it needs a new key. It does after the CA was
+// replaced, since that is the remedy for a stolen card.
+func (c *command) reusablePair(certPath, keyPath string) (*x509.Certificate, *rsa.PrivateKey) {
+	pair, err := certs.ReadPair(certPath, keyPath)
+	if err != nil || pair.Leaf.CheckSignatureFrom(c.ca.Leaf) != nil {
+		return nil, nil
+	}
+	key, _ := pair.PrivateKey.(*rsa.PrivateKey) // version 0.10.0 made ECDSA keys
+	return pair.Leaf, key
 }

@@ -1,7 +1,7 @@
 // Package card prepares a Raspberry Pi OS SD card so that its next boot installs the gateway, without needing
 // a network.
 //
-// It only adds files to the SD card's FAT partition, which every operating system can write to:
+// It adds these files to the SD card's FAT partition, which every operating system can write to:
 //
 //	vendor-data                the trigger: makes cloud-init run cistern/setup on every boot, if it exists
 //	cistern.json               which gateway of which site the card is; it stays after the installation
@@ -28,6 +28,7 @@ import (
 	"strings"
 
 	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/textfile"
 )
 
 //go:embed setup
@@ -55,6 +56,9 @@ const (
 	identityFile = "cistern.json"
 	triggerFile  = "vendor-data"
 )
+
+// maxTextBytes limits each file on the partition that an operator has written.
+const maxTextBytes = 32 << 20
 
 // ErrWrongSystem means that a directory is not the boot drive of a system that can run the setup script.
 var ErrWrongSystem = errors.New(`not the "bootfs" drive of Raspberry Pi OS with cloud-init: ` +
@@ -140,7 +144,7 @@ func (d *Drive) has(name string) bool {
 
 // hasSettings reports whether user-data has more than the image's comments, or a user was set up without Imager.
 func (d *Drive) hasSettings() bool {
-	userData, _ := os.ReadFile(d.path("user-data"))
+	userData, _ := ReadUserData(d.dir) // Write reports an error
 	for line := range strings.Lines(string(userData)) {
 		if line = strings.TrimSpace(line); line != "" && !strings.HasPrefix(line, "#") {
 			return true
@@ -164,7 +168,7 @@ func (d *Drive) architectures() []string {
 type Content struct {
 	Identity  Identity
 	Packages  map[string]string // keyed by Debian architecture
-	Site      map[string]string // keyed by slash-separated path under /etc/cistern
+	Site      map[string]string // text files, keyed by slash-separated path under /etc/cistern
 	Downgrade bool              // install the package even if the gateway has a newer version
 	// First becomes site.json in the data directory. It allows a gateway that has no site to start a new
 	// one, once. It is nil for a card that joins a site.
@@ -181,6 +185,9 @@ func (d *Drive) Write(c Content) error {
 	if err != nil {
 		return err
 	}
+	if err := d.repairUserData(); err != nil {
+		return err
+	}
 	c.Identity.Token = ""
 	if err := d.replace(files, c.Identity); err != nil {
 		_ = os.RemoveAll(d.path(installDir)) // it may have keys; err is the cause if this fails too
@@ -191,11 +198,13 @@ func (d *Drive) Write(c Content) error {
 
 // read returns the contents of every file except the setup script and the identity, keyed by name on the partition.
 func (c *Content) read() (files map[string][]byte, err error) {
-	paths := map[string]string{}
-	folded := map[string]string{}
+	files = map[string][]byte{triggerFile: []byte(trigger)}
 	for arch, file := range c.Packages {
-		paths[installDir+"/cistern_"+arch+".deb"] = file
+		if files[installDir+"/cistern_"+arch+".deb"], err = os.ReadFile(file); err != nil {
+			return nil, err
+		}
 	}
+	folded := map[string]string{}
 	for name, file := range c.Site {
 		if other, found := folded[strings.ToLower(name)]; found {
 			return nil, fmt.Errorf("%s and %s collide on the SD card, whose file system ignores case: rename one", name, other)
@@ -204,19 +213,16 @@ func (c *Content) read() (files map[string][]byte, err error) {
 			return nil, fmt.Errorf("%q is not a valid file name on the SD card: use letters, digits, and . _ - + @", name)
 		}
 		folded[strings.ToLower(name)] = name
-		paths[installDir+"/site/"+name] = file
+		// NetworkManager, and the operator's tools on the gateway, can't read what Windows writes.
+		if files[installDir+"/site/"+name], err = textfile.Read(file, maxTextBytes); err != nil {
+			return nil, err
+		}
 	}
-	files = map[string][]byte{triggerFile: []byte(trigger)}
 	if c.First != nil {
 		files[firstFile] = c.First
 	}
 	if c.Downgrade {
 		files[installDir+"/downgrade"] = nil
-	}
-	for name, file := range paths {
-		if files[name], err = os.ReadFile(file); err != nil {
-			return nil, err
-		}
 	}
 	return files, nil
 }

@@ -5,15 +5,20 @@ import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
+	"crypto/rsa"
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
 	"net"
+	"slices"
 	"time"
 
 	"cistern/gossip/base/atomicfile"
 )
+
+// organization is in the subject of every certificate that a Request describes.
+const organization = "Cistern"
 
 // Request describes a certificate to issue, for a server or for a CA.
 type Request struct {
@@ -21,39 +26,57 @@ type Request struct {
 	Hosts      []string         // the server's names and IP addresses
 	IsCA       bool             // it may sign other certificates
 	Issuer     *tls.Certificate // nil for a self-signed certificate
+	Key        crypto.Signer    // nil for a new ECDSA key
 }
 
-// Issue writes a new key, and a certificate for it that never expires, as PEM. Its errors come from the file system,
-// or mean that the request is invalid.
+// Issue writes the results of [Request.Create] to files. Its errors come from there, or from the file system.
 func (r Request) Issue(certFile, keyFile string) error {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader) // browsers do not accept Ed25519
+	cert, key, err := r.Create()
 	if err != nil {
 		return err
 	}
+	if err := atomicfile.WriteBytes(keyFile, key); err != nil {
+		return err
+	}
+	return atomicfile.WriteBytes(certFile, cert)
+}
+
+// Create returns a certificate that never expires, and its key, as PEM. An error means that the request is invalid.
+func (r Request) Create() (cert, key []byte, err error) {
+	if r.Key == nil {
+		if r.Key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader); err != nil { // browsers do not accept Ed25519
+			return nil, nil, err
+		}
+	}
 	template := r.template()
 	parent := template
-	var signer crypto.PrivateKey = key
+	var signer crypto.PrivateKey = r.Key
 	if r.Issuer != nil {
 		parent = r.Issuer.Leaf
 		signer = r.Issuer.PrivateKey
 	}
-	certDER, err := x509.CreateCertificate(rand.Reader, template, parent, key.Public(), signer)
+	certDER, err := x509.CreateCertificate(rand.Reader, template, parent, r.Key.Public(), signer)
 	if err != nil {
-		return err
+		return nil, nil, err
 	}
-	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
+	keyDER, err := x509.MarshalPKCS8PrivateKey(r.Key)
 	if err != nil {
-		return err
+		return nil, nil, err
 	}
-	if err := atomicfile.WriteBytes(keyFile, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})); err != nil {
-		return err
-	}
-	return atomicfile.WriteBytes(certFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certDER}))
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certDER}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER}), nil
+}
+
+// HasHostsIn reports whether cert has each of r.Hosts, in every form that Create would write.
+func (r Request) HasHostsIn(cert *x509.Certificate) bool {
+	want := r.template()
+	lacksName := func(name string) bool { return !slices.Contains(cert.DNSNames, name) }
+	lacksIP := func(ip net.IP) bool { return !slices.ContainsFunc(cert.IPAddresses, ip.Equal) }
+	return !slices.ContainsFunc(want.DNSNames, lacksName) && !slices.ContainsFunc(want.IPAddresses, lacksIP)
 }
 
 func (r Request) template() *x509.Certificate {
 	c := &x509.Certificate{
-		Subject:               pkix.Name{Organization: []string{"Cistern"}, CommonName: r.CommonName},
+		Subject:               pkix.Name{Organization: []string{organization}, CommonName: r.CommonName},
 		KeyUsage:              x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 		BasicConstraintsValid: true,
@@ -62,14 +85,20 @@ func (r Request) template() *x509.Certificate {
 		NotBefore: time.Unix(0, 0),
 		NotAfter:  time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC),
 	}
+	if _, isRSA := r.Key.(*rsa.PrivateKey); isRSA {
+		c.KeyUsage |= x509.KeyUsageKeyEncipherment // for LegacySuites
+	}
 	if r.IsCA {
 		c.KeyUsage = x509.KeyUsageCertSign | x509.KeyUsageCRLSign
 		c.ExtKeyUsage = nil // an operator may also sign the certificates of devices with it
 	}
 	for _, host := range r.Hosts {
-		if ip := net.ParseIP(host); ip != nil {
+		ip := net.ParseIP(host)
+		if ip != nil {
 			c.IPAddresses = append(c.IPAddresses, ip)
-		} else {
+		}
+		// BearSSL and mbedTLS 2 compare an address only with the DNS names. The colons of IPv6 are invalid there.
+		if ip == nil || ip.To4() != nil {
 			c.DNSNames = append(c.DNSNames, host)
 		}
 	}
