@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"log"
 	"maps"
 	"net"
 	"net/netip"
@@ -72,7 +70,7 @@ func (m *Membership) discoverLoop(ctx context.Context) {
 	iface := interfaceFor(self.Addr())
 	stop, announceErr := m.announce(iface)
 	if announceErr == nil {
-		defer stop() //nolint:errcheck // like Close
+		defer stop()
 	}
 	for failures := 0; ; {
 		responded, err := m.discover(ctx, iface)
@@ -146,11 +144,8 @@ func proofTag(k sitekey.Key, addr netip.AddrPort) string {
 	return "proof=" + k.AddressProof(withoutZone.String())
 }
 
-// noLog discards the output of the mdns package, which logs every packet that it can't parse.
-var noLog = log.New(io.Discard, "", 0)
-
-// announce responds to mDNS queries for the service until stop is called.
-func (m *Membership) announce(iface *net.Interface) (stop func() error, err error) {
+// announce responds to mDNS queries for the service, and for the site's name, until stop is called.
+func (m *Membership) announce(iface *net.Interface) (stop func(), err error) {
 	self := m.transport.advertise
 	txt := m.mdnsTags()
 	for _, k := range m.keys.all {
@@ -166,11 +161,14 @@ func (m *Membership) announce(iface *net.Interface) (stop func() error, err erro
 	if err != nil {
 		return nil, err
 	}
-	server, err := mdns.NewServer(&mdns.Config{Zone: hostZone{zone, m.config.VIP}, Iface: iface, Logger: noLog})
-	if err != nil {
-		return nil, err
-	}
-	return server.Shutdown, nil
+	site := &m.config.SiteHost
+	r := &responder{iface: iface, records: func(q dns.Question, asker netip.AddrPort) []dns.RR {
+		if site.isAskedFor(q) {
+			return addressRecords(q, site.address(asker, self.Addr()))
+		}
+		return zone.Records(q)
+	}}
+	return r.start()
 }
 
 // discover sends one query and stores the gateways of this site that respond. responded reports whether any
@@ -220,10 +218,10 @@ func sendQuery(name string, recordType uint16, isIPv4 bool, iface *net.Interface
 		return nil, err
 	}
 	network := "udp6"
-	group := "[ff02::fb]:5353"
+	group := mdnsGroup6
 	if isIPv4 {
 		network = "udp4"
-		group = "224.0.0.251:5353"
+		group = mdnsGroup4
 	}
 	c, err := net.ListenUDP(network, nil)
 	switch {
@@ -235,7 +233,7 @@ func sendQuery(name string, recordType uint16, isIPv4 bool, iface *net.Interface
 		err = ipv6.NewPacketConn(c).SetMulticastInterface(iface)
 	}
 	if err == nil {
-		_, err = c.WriteToUDPAddrPort(query, netip.MustParseAddrPort(group))
+		_, err = c.WriteToUDPAddrPort(query, group)
 	}
 	if err != nil {
 		c.Close()

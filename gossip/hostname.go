@@ -7,39 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hashicorp/mdns"
 	"github.com/miekg/dns"
 )
-
-// Host is a name such as plant-7-vip.local, and its address.
-type Host struct {
-	Name string
-	Addr netip.Addr
-}
-
-// hostTTL is how long a response with a Host is cached, in seconds (RFC 6762, section 10).
-const hostTTL = 120
-
-// hostZone adds a Host to the records of the service.
-type hostZone struct {
-	mdns.Zone
-	host Host
-}
-
-// Records implements mdns.Zone.
-func (z hostZone) Records(q dns.Question) []dns.RR {
-	if !strings.EqualFold(q.Name, z.host.Name+".") {
-		return z.Zone.Records(q)
-	}
-	header := dns.RR_Header{Name: q.Name, Rrtype: q.Qtype, Class: dns.ClassINET, Ttl: hostTTL}
-	switch addr := z.host.Addr; {
-	case q.Qtype == dns.TypeA && addr.Is4():
-		return []dns.RR{&dns.A{Hdr: header, A: addr.AsSlice()}}
-	case q.Qtype == dns.TypeAAAA && addr.Is6():
-		return []dns.RR{&dns.AAAA{Hdr: header, AAAA: addr.AsSlice()}}
-	}
-	return nil
-}
 
 // IsMDNSName reports whether host has the form NAME.local, which Go's own resolver can't look up. Longer names, such
 // as kafka.corp.local, belong to a company's DNS.

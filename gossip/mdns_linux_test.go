@@ -66,8 +66,8 @@ func mdnsChild() int {
 	var t testing.T // only for Helper; failures surface as the timeout below
 	key, other := sitekey.Key{1}, sitekey.Key{2}
 	a := start(&t, Config{Name: "a", Bind: "10.99.0.1:7946", Key: key, MDNS: true, Site: "shed"})
-	vip := Host{"shed-vip.local", netip.MustParseAddr("10.99.0.10")}
-	b := start(&t, Config{Name: "b.2", Bind: "10.99.0.2:7946", Key: key, MDNS: true, VIP: vip})
+	vip := SiteHost{Name: "shed-vip.local", VIP: netip.MustParseAddr("10.99.0.10")}
+	b := start(&t, Config{Name: "b.2", Bind: "10.99.0.2:7946", Key: key, MDNS: true, SiteHost: vip})
 	z := start(&t, Config{Name: "z", Bind: "10.99.0.3:7946", Key: other, MDNS: true})
 	if !await.Until(func() bool {
 		_, ab := a.roster.get("b.2")
@@ -82,7 +82,7 @@ func mdnsChild() int {
 		fmt.Printf("z found %v\n", found)
 		return 1
 	}
-	if !await.Until(func() bool { addr, _ := LookupMDNS("Shed-VIP.local"); return addr == vip.Addr }) {
+	if !await.Until(func() bool { addr, _ := LookupMDNS("Shed-VIP.local"); return addr == vip.VIP }) {
 		fmt.Println("the name of the virtual IP is unknown")
 		return 1
 	}

@@ -28,7 +28,7 @@ type Config struct {
 	Join      []string      // host or host:port of other gateways; may include this one
 	MDNS      bool          // use mDNS to discover other gateways and be discovered; ignored on loopback
 	Site      string        // the site's name, shown by mDNS browsers
-	VIP       Host          // the site's virtual IP, if it has one; every gateway responds to mDNS queries for it
+	SiteHost  SiteHost      // the name by which devices find the site; needs MDNS
 	Profile   Profile       // if zero, ProfileFor selects one
 	Meta      Meta
 	Logger    *slog.Logger

@@ -53,6 +53,7 @@ type ReplicatedSite struct {
 	addressBook atomic.Pointer[AddressBook]
 	firstExpect *int // the address book's Expect at startup
 	invitations *invite.Host
+	hasStandIn  bool // a listener started with a certificate that devices reject; see standInCertificate
 
 	owner logOwner               // owner of the local logs; only used by run
 	lost  []metadata.PartitionID // partitions with lost records not yet reported to the site; only used by registrar
@@ -114,14 +115,15 @@ func (s *ReplicatedSite) open() error {
 		return err
 	}
 	s.invitations = &invite.Host{Port: s.Port, Address: s.Address, Offer: s.offer, OnSend: s.auditInvited, Logger: s.log}
+	s.hasStandIn = standInCertificate(s.config) != ""
 	gossipProfile, raftProfile := profiles(s.config, host)
 	if err := s.openQuorum(raftProfile); err != nil {
 		return err
 	}
 	if s.Gossip, err = gossip.New(gossip.Config{
 		Name: s.name, Bind: c.Gossip, Advertise: host, Key: keys[0], Older: keys[1:], Join: c.Join, MDNS: c.MDNS, Site: s.config.Gateway.Site,
-		VIP:     gossip.Host{Name: s.config.VIPName(), Addr: c.VIP().Addr()},
-		Profile: gossipProfile, Logger: s.log, Busy: s.newActivity(), Remembered: func() []string { return s.addressBook.Load().addresses() },
+		SiteHost: gossip.SiteHost{Name: s.config.VIPName(), VIP: c.VIP().Addr(), Serves: s.servesDevices},
+		Profile:  gossipProfile, Logger: s.log, Busy: s.newActivity(), Remembered: func() []string { return s.addressBook.Load().addresses() },
 		Meta: gossip.Meta{Address: s.Address, Zone: c.Zone, Version: s.cfg.Version, BootstrapExpect: s.expect(), SiteID: s.ID(), RareHeartbeats: s.allowsRareHeartbeats(),
 			SegmentBytes: s.config.Internal.SegmentBytes, StoreBytes: s.storeBytes,
 			NeedsSiteConfig: s.cfg.SiteConfig.State().Current.HasOptions() || s.NeedsSiteConfig()},

@@ -8,6 +8,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/bridge/auth/certs"
 	"cistern/gossip"
 	"cistern/gossip/metadata"
 	"cistern/gossip/vip"
@@ -15,11 +16,31 @@ import (
 
 var errNoListener = errors.New(`no MQTT listener is on all addresses of its IP version: set address = ":1883" in [[mqtt.listener]]`)
 
-// VIPWarnings returns the problems that the virtual_ip option in [site] would have on this host.
+// CertificateHint says where to find the fix for a gateway that has joined a site of SD cards with an invitation.
+const CertificateHint = `see "Join a site of SD cards" in docs/guides/first-site.md`
+
+// standInCertificate returns the file of an MQTT listener for which [certs.IsStandIn] holds, or "".
+func standInCertificate(c *config.Config) string {
+	for _, l := range c.MQTT.Listeners {
+		if l.CertFile == "" {
+			continue
+		}
+		if cert, err := l.Server.Open().Certificate(); err == nil && certs.IsStandIn(cert) {
+			return l.CertFile
+		}
+	}
+	return ""
+}
+
+// VIPWarnings returns the problems that devices would have with this host when they connect to the site's name or its
+// virtual IP.
 func VIPWarnings(c *config.Config) (warnings []string) {
+	if file := standInCertificate(c); file != "" {
+		warnings = append(warnings, fmt.Sprintf("%s is self-signed, so devices with TLS reject this gateway: %s", file, CertificateHint))
+	}
 	prefix := c.Site.VIP()
 	if !prefix.IsValid() {
-		return nil
+		return warnings
 	}
 	err := errNoListener
 	if c.ListensOnAll() {
@@ -69,6 +90,12 @@ func (s *ReplicatedSite) CheckServing() error {
 	return nil
 }
 
+// servesDevices implements gossip.SiteHost.Serves. It ignores Fitness, because nothing would answer if all gateways had
+// the same fault, such as full disks.
+func (s *ReplicatedSite) servesDevices() bool {
+	return s.VIP.IsRunning() && s.CheckServing() == nil && !s.hasStandIn
+}
+
 // RaftLeader implements vip.Site.
 func (s *ReplicatedSite) RaftLeader() string {
 	name, _ := s.Quorum.Leader()
@@ -80,6 +107,9 @@ func (s *ReplicatedSite) Fitness() (vip.Fitness, string) {
 	f := fitnessInputs{name: s.name, image: s.Quorum.Image(), raftLeader: s.RaftLeader(), present: s.presentMembers(),
 		diskFails: s.store.WritesFail() || s.raft.IsStuck(), pendingFlush: max(s.store.PendingFlush(), s.raft.PendingFlush()),
 		diskFull: s.store.IsFull() || (s.cfg.DiskQuota.IsLow() && s.cfg.DiskQuota.IsFull())}
+	if s.hasStandIn {
+		f.listenerFault = "devices reject this gateway's self-signed certificate"
+	}
 	if s.cfg.Health.HasOwn(api.ListenerDown) {
 		f.listenerFault = "devices can't connect to this gateway"
 	}

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/vmihailenco/msgpack/v5"
@@ -51,6 +52,8 @@ type Manager struct {
 	config Config
 	lease  lease // used only by Run, except for its clientTable
 
+	running atomic.Bool
+
 	mu          sync.Mutex
 	status      Status
 	ownerExpiry time.Time // when the current owner's lease expires
@@ -78,6 +81,8 @@ func New(c Config) *Manager {
 // Run votes, and holds the address whenever this gateway has the lease. When ctx is canceled, it removes the
 // address, releases the lease so that another gateway can take over immediately, and returns nil.
 func (m *Manager) Run(ctx context.Context) error {
+	m.running.Store(true)
+	defer m.running.Store(false)
 	l := &m.lease
 	l.lastHeldAt = time.Now()
 	timer := time.NewTimer(0)
@@ -102,6 +107,9 @@ func (m *Manager) Run(ctx context.Context) error {
 		m.publish()
 	}
 }
+
+// IsRunning reports whether Run has been called, and has not returned.
+func (m *Manager) IsRunning() bool { return m.running.Load() }
 
 // Track records that a client connection to the virtual IP was opened or closed. If the address moves, the
 // next owner resets the connections that were open. Track never blocks on the network.
