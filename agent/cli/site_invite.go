@@ -21,6 +21,7 @@ gateway of the site, or on your workstation with your operator key:
 The code in that command gives access to the site key, this gateway's
 cistern.toml and the files it refers to, including passwords, so keep it secret.
 It works for any number of gateways until it expires or this gateway restarts.
+The TLS key of an SD card is never copied.
 `
 
 // defaultInviteTTL is the default of --ttl.

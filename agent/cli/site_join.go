@@ -29,8 +29,8 @@ const siteJoinHelp = `Join adds this host to a site as a gateway. To get the cod
 Join fetches that gateway's cistern.toml and the files it refers to. It checks
 them, installs them in /etc/cistern, restarts the gateway, and waits until it is
 in sync. Per-gateway options, such as the name, are not copied; this gateway's
-own are preserved in gateway.toml. On a member of the same site, join refreshes
-the files.
+own are preserved in gateway.toml. Neither is the TLS key of an SD card. On a
+member of the same site, join refreshes the files.
 
 A gateway with the same name as a dead one takes its place. The name is the host
 name, unless --name is given.
@@ -111,6 +111,10 @@ func printJoined(out io.Writer, j *setup.Join, r *setup.Joined) error {
 	}
 	if len(r.NotCopied) > 0 {
 		writeLine(out, "Not copied, since each gateway has its own: %s. Set them in %s if this one needs them.", human.Printable(strings.Join(r.NotCopied, ", ")), j.Path(config.OverlayFile))
+	}
+	for _, file := range r.Untrusted {
+		writeLine(out, "Warning: the TLS key of %s was not copied, since each gateway of this site has its own. Devices with TLS reject %s\n"+
+			"until you replace %s with a certificate from the site's CA: %s.", j.Host.Name, r.Name, human.Printable(j.Path(file)), site.CertificateHint)
 	}
 	if err := j.InData(&r.Config, func() error {
 		printSiteAddress(out, &r.Config)

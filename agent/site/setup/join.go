@@ -62,6 +62,7 @@ type Joined struct {
 	Changed   []string // the files that are new or different
 	HadConfig bool     // it had a cistern.toml before
 	NotCopied []string // the per-gateway options of the inviting gateway, other than those in [gateway]
+	Untrusted []string // this gateway's own certificates that are not from the site's CA
 }
 
 // Install writes the files of the offer into the gateway's config directory. name is the gateway's new name,
@@ -72,6 +73,10 @@ func (j *Join) Install(name string) (*Joined, error) {
 		return nil, err
 	}
 	if name, err = j.chooseName(name, files); err != nil {
+		return nil, err
+	}
+	untrusted, err := j.ownCertificates(name, files)
+	if err != nil {
 		return nil, err
 	}
 	changed := slices.DeleteFunc(slices.Sorted(maps.Keys(files)), func(name string) bool {
@@ -86,7 +91,7 @@ func (j *Join) Install(name string) (*Joined, error) {
 	if j.Offer.SiteID != "" {
 		book.Expect = new(0)
 	}
-	r := &Joined{Installed: Installed{change: "site-join"}, Name: name, Changed: changed, HadConfig: j.read(config.MainFile) != nil}
+	r := &Joined{Installed: Installed{change: "site-join"}, Name: name, Changed: changed, Untrusted: untrusted, HadConfig: j.read(config.MainFile) != nil}
 	r.NotCopied = slices.DeleteFunc(j.notCopied, func(key string) bool { return strings.HasPrefix(key, "gateway.") })
 	if r.Config, err = j.install(r.change, files, book); err != nil {
 		return nil, err

@@ -85,10 +85,7 @@ func (j *Join) isDefault(key string, value any) bool {
 // nameFor returns a local name for one of the offer's files that is not already in taken. same reports
 // whether the path in the config can stay as it is.
 func (j *Join) nameFor(written string, taken map[string][]byte) (name string, same bool) {
-	name = path.Clean(written)
-	if j.Service != nil {
-		name = strings.TrimPrefix(name, j.Service.Dir+"/")
-	}
+	name = j.localName(written)
 	_, isTaken := taken[name]
 	isFlat := !strings.Contains(name, "/") || j.Service != nil
 	safe := filepath.IsLocal(name) && !strings.HasPrefix(name, ".")
@@ -105,6 +102,14 @@ func (j *Join) nameFor(written string, taken map[string][]byte) (name string, sa
 			return name, false
 		}
 	}
+}
+
+// localName returns a path in the config as one that is relative to the config directory, if it can be.
+func (j *Join) localName(written string) string {
+	if j.Service == nil {
+		return path.Clean(written)
+	}
+	return strings.TrimPrefix(path.Clean(written), j.Service.Dir+"/")
 }
 
 // keepLocalOptions moves this gateway's per-gateway options from its current cistern.toml to the overlay in files.
