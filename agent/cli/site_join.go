@@ -114,7 +114,8 @@ func printJoined(out io.Writer, j *setup.Join, r *setup.Joined) error {
 	}
 	for _, file := range r.Untrusted {
 		writeLine(out, "Warning: the TLS key of %s was not copied, since each gateway of this site has its own. Devices with TLS reject %s\n"+
-			"until you replace %s with a certificate from the site's CA: %s.", j.Host.Name, r.Name, human.Printable(j.Path(file)), site.CertificateHint)
+			"until %s is a certificate for %[2]s.local and %[4]s from the site's CA:\n%s.",
+			j.Host.Name, r.Name, human.Printable(j.Path(file)), r.Config.VIPName(), site.CertificateHint)
 	}
 	if err := j.InData(&r.Config, func() error {
 		printSiteAddress(out, &r.Config)

@@ -21,6 +21,8 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/site/setup"
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/auth/certs/certstest"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
 )
@@ -93,6 +95,31 @@ func (g *realGateway) awaitInSync(gateways int) {
 		has, lacks := setup.CountInSync(d)
 		return has > 0 && lacks == 0 && strings.HasPrefix(quorumLine(d.Site), fmt.Sprintf("%d of %[1]d ", gateways))
 	}, "the gateway to be in sync")
+}
+
+// A gateway that joins a site of SD cards serves devices, but never has the key of a card.
+func TestJoinWithoutKeyOfCard(t *testing.T) {
+	t.Parallel()
+	a, b := newMember(t, "a"), newMember(t, "b")
+	await.NoError(t, certs.Request{CommonName: "CA", IsCA: true}.Issue(filepath.Join(a.dir, "ca.pem"), filepath.Join(a.dir, "ca.key")))
+	request := certs.GatewayRequest("a")
+	request.Issuer = new(certstest.Load(t, filepath.Join(a.dir, "ca.pem"), filepath.Join(a.dir, "ca.key")))
+	await.NoError(t, request.Issue(filepath.Join(a.dir, "tls.pem"), filepath.Join(a.dir, "tls.key")))
+	a.write("cistern.toml", listener+"[[mqtt.listener]]\naddress = '127.0.0.2:0'\ncert_file = 'tls.pem'\nkey_file = 'tls.key'\n")
+	a.addPorts()
+	a.run("operator")
+	a.run("site init --install --config cistern.toml --site plant-7")
+	a.start()
+
+	b.addPorts()
+	b.run(a.invitation()).wantStdout("the TLS key of a was not copied").wantStdout(`for b\.local and plant-7-vip\.local from the site's CA`)
+	if b.content("tls.key") == a.content("tls.key") {
+		t.Error("b has the key of a")
+	}
+	b.start()
+	b.awaitInSync(2)
+	b.retain("served", "b")
+	a.awaitRetained(map[string]string{"served": "b"})
 }
 
 // Two standalone gateways become a site and keep their retained messages. They find each other without mDNS

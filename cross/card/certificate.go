@@ -51,7 +51,8 @@ func (s *siteDir) createCA() error {
 }
 
 // newKey returns the kind of key that all firmware accepts. Tasmota knows only RSA, and on an ESP8266 at most 2048 bits.
-func newKey() (*rsa.PrivateKey, error) { return rsa.GenerateKey(rand.Reader, 2048) }
+// Tests replace it, because it is slow.
+var newKey = func() (*rsa.PrivateKey, error) { return rsa.GenerateKey(rand.Reader, 2048) }
 
 // openCA returns the site's CA. Deleting both of its files is the way to replace it.
 func (c *command) openCA() (*tls.Certificate, error) {

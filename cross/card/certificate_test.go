@@ -6,11 +6,23 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"cistern/bridge/auth/certs"
 	"cistern/gossip/base/await"
 )
+
+// The tests take turns with a few keys, which is more than any one test compares.
+func init() {
+	keys := make([]func() (*rsa.PrivateKey, error), 8)
+	for i := range keys {
+		keys[i] = sync.OnceValues(newKey)
+	}
+	var used atomic.Uint32
+	newKey = func() (*rsa.PrivateKey, error) { return keys[used.Add(1)%uint32(len(keys))]() }
+}
 
 func rsaKeyOf(t *testing.T, cert *x509.Certificate) *rsa.PublicKey {
 	t.Helper()
