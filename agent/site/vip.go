@@ -17,7 +17,7 @@ import (
 var errNoListener = errors.New(`no MQTT listener is on all addresses of its IP version: set address = ":1883" in [[mqtt.listener]]`)
 
 // CertificateHint says where to find the fix for a gateway that has joined a site of SD cards with an invitation.
-const CertificateHint = `see "Join a site of SD cards" in docs/guides/first-site.md`
+const CertificateHint = "see docs/guides/join-cards.md"
 
 // standInCertificate returns the file of an MQTT listener for which [certs.IsStandIn] holds, or "".
 func standInCertificate(c *config.Config) string {

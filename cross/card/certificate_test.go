@@ -54,6 +54,19 @@ func TestEarlierSiteGetsCertificateForSmallDevices(t *testing.T) {
 	}
 }
 
+// Tasmota stores only two fingerprints, so an operator may give three cards one key.
+func TestCopiedKeyIsKept(t *testing.T) {
+	w := newWorkstation(t)
+	first, second := flash(t, "hostname: pi-1"), flash(t, "hostname: pi-2")
+	w.run("pi-1", true, first, kafka)
+	s := &siteDir{dir: w.site}
+	writeFiles(t, s.certificateDir("pi-2"), readFiles(t, s.certificateDir("pi-1")))
+	w.run("pi-2", false, second)
+	if !rsaKeyOf(t, w.checkCertificate(second, "pi-2.local")).Equal(rsaKeyOf(t, w.checkCertificate(first))) {
+		t.Error("the cards have different keys")
+	}
+}
+
 // Tasmota stores a fingerprint of the key.
 func TestKeyChangesOnlyWithTheCA(t *testing.T) {
 	w := newWorkstation(t)

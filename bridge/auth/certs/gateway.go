@@ -18,7 +18,7 @@ func GatewayRequest(gateway string, more ...string) Request {
 }
 
 // IsOfOneGateway reports whether cert came from a [GatewayRequest], so that its key must not go to other gateways.
-// docs/guides/first-site.md has an openssl command that imitates one.
+// docs/guides/join-cards.md has an openssl command that imitates one.
 func IsOfOneGateway(cert *x509.Certificate) bool {
 	return slices.Equal(cert.Subject.Organization, []string{organization}) && slices.Contains(cert.DNSNames, cert.Subject.CommonName+".local")
 }
