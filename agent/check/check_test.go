@@ -72,6 +72,16 @@ func TestCheckWarnsAboutVirtualIP(t *testing.T) {
 	}
 }
 
+func TestCheckWarnsAboutStandInCertificate(t *testing.T) {
+	cert, key := filepath.Join(t.TempDir(), "cert"), filepath.Join(t.TempDir(), "key")
+	await.NoError(t, certs.GatewayRequest("pi-4").Issue(cert, key))
+	c, err := config.Parse("test", fmt.Appendf(nil, "[[mqtt.listener]]\naddress = ':8883'\ncert_file = %q\nkey_file = %q", cert, key))
+	await.NoError(t, err)
+	if warnings, err := Config(c); err != nil || !strings.Contains(strings.Join(warnings, "\n"), cert+" is self-signed") {
+		t.Errorf("got %q, %v; want a warning about the certificate", warnings, err)
+	}
+}
+
 // A card with a static address has that in its certificate, but only the name of the virtual IP.
 func TestNameOfVirtualIPIsEnough(t *testing.T) {
 	cert, key := filepath.Join(t.TempDir(), "cert"), filepath.Join(t.TempDir(), "key")
