@@ -52,7 +52,7 @@ func (c *command) run(args []string) (err error) {
 	if c.drive, err = card.Open(c.options.drive); err != nil {
 		return fmt.Errorf("%s: %w", c.options.drive, err)
 	}
-	if err := errors.Join(checkBrokers(c.brokers), checkName(c.name)); err != nil {
+	if err := errors.Join(checkBrokers(c.brokers), checkName(c.name), checkUserData(c.options.drive)); err != nil {
 		return err
 	}
 	if err := c.openSite(); err != nil {

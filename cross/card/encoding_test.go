@@ -2,7 +2,6 @@ package main
 
 import (
 	"encoding/binary"
-	"strings"
 	"testing"
 	"unicode/utf16"
 
@@ -49,10 +48,7 @@ func TestBrokenUserDataIsNamed(t *testing.T) {
 		"#cloud-config\nhostname: pi-1\n# S\xfcd\n":               "line 3 is not in UTF-8",
 		inUTF16("#cloud-config\nhostname: pi-1\n"):                "UTF-16 without a byte order mark",
 	} {
-		err := checkUserData(flash(t, text))
-		if err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "user-data") {
-			t.Errorf("%q: got %v, want %q and the file", text, err, want)
-		}
+		newWorkstation(t).reject(want, flash(t, text), kafka)
 	}
 	for text, want := range map[string]string{
 		"":                            "",

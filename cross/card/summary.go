@@ -4,7 +4,6 @@ import (
 	"context"
 	"net"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 
@@ -14,6 +13,7 @@ import (
 	"cistern/bridge/auth/users"
 	"cistern/bridge/netutil/admission"
 	"cistern/gossip/base/human"
+	"cistern/gossip/base/textfile"
 	"cistern/gossip/metadata"
 )
 
@@ -177,7 +177,7 @@ func (c *command) printFailover(conf *config.Config) {
 
 // login returns a user that the site was created with, or placeholders if its password no longer works.
 func (s *siteDir) login(conf *config.Config, name string) (user, password string) {
-	text, _ := os.ReadFile(s.path(name + passwordSuffix))
+	text, _ := textfile.Read(s.path(name+passwordSuffix), users.MaxFileBytes)
 	password = strings.TrimSpace(string(text))
 	file, err := users.Watch(conf.MQTT.PasswordFile)
 	if err != nil || users.NewVerifier(file).Authenticate(context.Background(), netip.Addr{}, name, []byte(password)) != nil {

@@ -73,7 +73,7 @@ func TestUnreadableBlockIsAnError(t *testing.T) {
 		"commented out":      {ca + "# " + strings.ReplaceAll(ca, "\n", "\n# "), ""},
 		"with a description": {"subject=CN = root\n" + ca, ""},
 	} {
-		_, err := readPEM(fileWith(t, test.text))
+		_, err := readCAs(fileWith(t, test.text))
 		if test.want == "" && err != nil {
 			t.Errorf("%s: %v", name, err)
 		}

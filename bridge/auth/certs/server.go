@@ -240,7 +240,7 @@ func readCAs(file string) ([]*x509.Certificate, error) { return readCertificates
 // readCertificates reads the certificates in file. option is the name of the config option, for error
 // messages.
 func readCertificates(option, file string) ([]*x509.Certificate, error) {
-	text, err := textfile.Read(file, maxFileBytes)
+	text, err := readPEM(file)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", option, err)
 	}
