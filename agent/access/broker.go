@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"crypto/x509"
 	"net"
 	"os"
@@ -30,12 +31,13 @@ func BrokerOf(c *config.Config) (e api.Broker) {
 	if e == (api.Broker{}) {
 		return e
 	}
-	e.Host, _ = os.Hostname()
-	if c.IsSite() {
-		e.Host = c.VIPName()
-	}
 	if vip := c.Site.VIP(); vip.IsValid() {
 		e.VIP = vip.Addr().String()
+	}
+	hostname, _ := os.Hostname()
+	e.Host = cmp.Or(e.VIP, hostname)
+	if c.IsSite() && c.Site.MDNS {
+		e.Host = c.VIPName()
 	}
 	e.Host = acceptedName(cert, e.Host)
 	return e

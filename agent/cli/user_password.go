@@ -11,6 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
+
+	"cistern/gossip/base/textfile"
 )
 
 // maxPasswordLine is the longest line with a password, in bytes.
@@ -22,19 +24,22 @@ func inputPassword(c *cobra.Command, prompt string) (string, error) {
 	if f, ok := c.InOrStdin().(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		return askPassword(c.Context(), f, c.ErrOrStderr(), prompt)
 	}
-	return readPassword(bufio.NewReader(io.LimitReader(c.InOrStdin(), maxPasswordLine)))
+	return readPassword(textfile.NewReader(io.LimitReader(c.InOrStdin(), maxPasswordLine)))
 }
 
 var errEmptyPassword = usageError("type one, write it to stdin, or add --generate", "the password is empty")
 
-func readPassword(r *bufio.Reader) (string, error) {
-	line, err := r.ReadString('\n')
+func readPassword(r io.Reader) (string, error) {
+	line, err := bufio.NewReader(r).ReadString('\n')
 	if err != nil && !errors.Is(err, io.EOF) {
 		return "", err
 	}
 	line = strings.TrimRight(line, "\r\n")
 	if line == "" {
 		return "", errEmptyPassword
+	}
+	if strings.ContainsRune(line, 0) {
+		return "", usageError("save it as UTF-8", "the password has a zero byte, as UTF-16 without a byte order mark does")
 	}
 	return line, nil
 }

@@ -40,7 +40,7 @@ func printBroker(w io.Writer, name string, e *api.Broker, cardFile string) {
 	}
 	writeLine(w, "Enter this in its MQTT settings; docs/guides/devices.md has each firmware's fields:")
 	row("host", e.Host)
-	if e.VIP != "" {
+	if e.VIP != "" && e.VIP != e.Host {
 		row("or address", e.VIP)
 	}
 	row("port", strings.Join(ports, ", or "))

@@ -50,3 +50,8 @@ func Plain(b []byte) []byte {
 	text, _, _ := transform.Bytes(unicode.BOMOverride(transform.Nop), b) // cannot fail: it replaces invalid UTF-16
 	return text
 }
+
+// NewReader is like [Plain] for a stream.
+func NewReader(r io.Reader) io.Reader {
+	return transform.NewReader(r, unicode.BOMOverride(transform.Nop))
+}
