@@ -75,30 +75,29 @@ type Agent struct {
 	credentials certs.CredentialSet
 
 	// The parts, in the order in which open creates them. Each uses only those above it, apart from connect.
-	store        *segstore.Store
-	diskQuota    *quota.Disk
-	audit        *audit.Log
-	site         *site.Site
-	time         *clock.Timekeeper
-	budget       *ingest.Budget // nil without a write budget
-	interest     *interest.Registry
-	localIngest  *ingest.Accumulator // for gateway-local streams
-	ingest       *ingest.Accumulator // for the streams of the site
-	tables       *streams.Tables
-	sessions     *table.Table
-	routes       *streams.Routes
-	retained     *streams.Retained
-	auditedFiles *audit.FileWatch
-	access       *access.Control
-	kept         *kept.Queues
-	upstream     *uplink.Upstream
-	bridges      bridges.Bridges
-	rollouts     *rollout.SiteConfig
-	downlink     *downlink.Downlink
-	servers      *servers.Servers
-	status       *admin.Server
-	earlySocket  *admin.EarlySocket // until status listens
-	reporter     *health.Reporter
+	store       *segstore.Store
+	diskQuota   *quota.Disk
+	audit       *audit.Log
+	site        *site.Site
+	time        *clock.Timekeeper
+	budget      *ingest.Budget // nil without a write budget
+	interest    *interest.Registry
+	localIngest *ingest.Accumulator // for gateway-local streams
+	ingest      *ingest.Accumulator // for the streams of the site
+	tables      *streams.Tables
+	sessions    *table.Table
+	routes      *streams.Routes
+	retained    *streams.Retained
+	access      *access.Control
+	kept        *kept.Queues
+	upstream    *uplink.Upstream
+	bridges     bridges.Bridges
+	rollouts    *rollout.SiteConfig
+	downlink    *downlink.Downlink
+	servers     *servers.Servers
+	status      *admin.Server
+	earlySocket *admin.EarlySocket // until status listens
+	reporter    *health.Reporter
 
 	isReady atomic.Bool // all parts are running
 }
@@ -138,6 +137,7 @@ func (a *Agent) applyLive(ctx context.Context, c *config.Config) error {
 	if level := a.process.LogLevel; level != nil {
 		_ = level.UnmarshalText([]byte(c.Log.Level)) // the config was checked
 	}
+	a.servers.Reload(c)
 	a.upstream.SetLimits(&c.Uplink)
 	return a.site.ReloadStreams(ctx)
 }

@@ -173,7 +173,6 @@ func (a *Agent) openKept() error {
 }
 
 func (a *Agent) openAccess() (err error) {
-	a.auditedFiles = a.audit.WatchFiles(audit.FilesOf(&a.config))
 	a.access, err = access.Open(&a.config, a.site, a.tables, a.audit, a.log)
 	return err
 }

@@ -9,6 +9,7 @@ import (
 	"os"
 	"time"
 
+	"cistern/agent/admin/audit"
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/datadir"
@@ -185,13 +186,19 @@ const watchInterval = 5 * time.Second
 
 // watch runs the periodic work of parts that have no goroutine of their own, until ctx is canceled.
 func (a *Agent) watch(ctx context.Context) error {
+	var audited *config.Config
+	var files *audit.FileWatch
 	for {
 		a.upstream.Poll()
 		if !a.rollouts.IsChanging() {
 			a.site.UpdateBacklogPolicy(a.isReady.Load())
 		}
 		a.retireStreams(ctx)
-		a.auditedFiles.Poll()
+		if live := a.live.Load(); live != audited { // it may name other ACL files
+			audited = live
+			files = a.audit.WatchFiles(audit.FilesOf(live))
+		}
+		files.Poll()
 		a.diskQuota.Measure()
 		a.reporter.Poll()
 		a.heartbeat.Progress(process.PartWatch)

@@ -6,6 +6,7 @@ import (
 	"context"
 	"log/slog"
 	"slices"
+	"sync/atomic"
 
 	"cistern/agent/admin"
 	"cistern/agent/admin/audit"
@@ -28,19 +29,16 @@ type Control struct {
 	Users    *users.Store
 	Verifier *users.Verifier
 
-	config       *config.Config
-	acl          *acl.File            // that of [mqtt], with the users' own topics; it need not have a file
-	listenerACLs map[string]*acl.File // by path
-	audit        *audit.Log
+	config    *config.Config
+	acl       *acl.File // that of [mqtt], with the users' own topics; it need not have a file
+	listeners atomic.Pointer[listenerACLs]
+	audit     *audit.Log
 }
 
-// Open loads the users and the ACLs. It returns an error if one of their files can't be used.
+// Open loads the users and the ACLs. It returns an error if one of their local files can't be used.
 func Open(file *config.Config, s *site.Site, tables *streams.Tables, auditLog *audit.Log, log *slog.Logger) (*Control, error) {
-	acls, err := OpenACLs(&file.MQTT)
-	if err != nil {
-		return nil, err
-	}
-	c := &Control{config: file, listenerACLs: map[string]*acl.File{}, audit: auditLog}
+	c := &Control{config: file, audit: auditLog}
+	var err error
 	c.Users, err = users.OpenStore(users.Config{
 		Data:          file.Gateway.Data,
 		PasswordFile:  file.MQTT.PasswordFile,
@@ -55,10 +53,10 @@ func Open(file *config.Config, s *site.Site, tables *streams.Tables, auditLog *a
 		return nil, err
 	}
 	c.acl = acl.OpenWithUsers(file.MQTT.ACLFile, userTopics{c.Users})
-	for _, l := range file.MQTT.Listeners {
-		if l.ACLFile != "" {
-			c.listenerACLs[l.ACLFile] = acls[l.ACLFile]
-		}
+	c.listeners.Store(new(listenerACLs))
+	c.SetACLs(&file.MQTT)
+	if err := c.checkLocalACLs(); err != nil {
+		return nil, err
 	}
 	c.Verifier = users.NewVerifier(c.Users)
 	c.Verifier.OnBusy(process.ShareCPU)
@@ -79,21 +77,6 @@ func (c *Control) auditImport(set, removed []string) {
 		add(audit.Users{Removed: names})
 	}
 }
-
-// userTopics implements acl.Users.
-type userTopics struct{ *users.Store }
-
-// Topics implements acl.Users. It reads the user once, so that both results are from the same moment.
-func (u userTopics) Topics(name string) (topics []string, exists bool) {
-	hash := u.Get(name)
-	return users.TopicsOf(hash), hash != "" && hash != userlist.Removed
-}
-
-// ACL returns the ACL of [mqtt], which includes the users' own topics.
-func (c *Control) ACL() auth.Access { return c.acl }
-
-// ListenerACL returns the ACL in a file that a listener names.
-func (c *Control) ListenerACL(path string) auth.Access { return c.listenerACLs[path] }
 
 // Account implements auth.Accounts.
 func (c *Control) Account(user string) auth.Account { return c.Verifier.Account(user) }
@@ -116,28 +99,6 @@ func (c *Control) HandleRequests(s *admin.Server) {
 	})
 }
 
-// OpenACLs loads the ACL files and returns them keyed by path. An invalid file prevents startup: there is no
-// previous ACL to fall back to, and without one the gateway would acknowledge and then reject every message.
-func OpenACLs(m *config.MQTT) (map[string]*acl.File, error) {
-	acls := map[string]*acl.File{}
-	for _, path := range m.ACLFiles() {
-		acls[path] = acl.Open(path)
-		if err := acls[path].Problem(); err != nil {
-			return nil, err
-		}
-	}
-	return acls, nil
-}
-
-// Revision implements auth.Accounts.
-func (c *Control) Revision() (sum uint64) {
-	sum = c.Users.Revision() + c.acl.Revision()
-	for _, acl := range c.listenerACLs {
-		sum += acl.Revision()
-	}
-	return sum
-}
-
 // Web returns the rules for the web UI, which follow those of MQTT.
 func (c *Control) Web(admitsClients func() bool) admin.WebAccess {
 	m := &c.config.MQTT
@@ -145,11 +106,8 @@ func (c *Control) Web(admitsClients func() bool) admin.WebAccess {
 	// script with an old password would lock out everyone.
 	logins := basicauth.NewUsers(c.Verifier, cmp.Or(m.FailureRate, mqtt.DefaultFailureRate), cmp.Or(m.FailureBurst, mqtt.DefaultFailureBurst))
 	w := admin.WebAccess{Admits: admitsClients, Users: logins, LoginRequired: c.config.NeedsAuthentication()}
-	var paths []string
-	paths, w.NeedsAllACLs = m.WebUIACLs()
-	for _, path := range paths {
-		w.ACLs = append(w.ACLs, cmp.Or(c.listenerACLs[path], c.acl))
-	}
+	w.ACLs = func() []*acl.File { return c.listeners.Load().web }
+	_, w.NeedsAllACLs = m.WebUIACLs()
 	return w
 }
 

@@ -42,7 +42,7 @@ func TestWebDenialsAreAudited(t *testing.T) {
 		var log strings.Builder
 		s, stop := start(t, example(), func(s *Server) {
 			s.Auth = test.guard
-			s.Web = WebAccess{LoginRequired: true, Users: basicauth.NewUsers(users.NewVerifier(file), 1, 1), ACLs: []*acl.File{acl.Open(rules)}}
+			s.Web = WebAccess{LoginRequired: true, Users: basicauth.NewUsers(users.NewVerifier(file), 1, 1), ACLs: fixedACLs(acl.Open(rules))}
 			s.Audit = audit.Open(audit.Config{Data: t.TempDir(), Clock: func() string { return "" }, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 		})
 		web := s.servers[len(s.servers)-1].Handler

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"cistern/agent/admin/basicauth"
 	"cistern/agent/api"
@@ -27,20 +28,44 @@ type WebAccess struct {
 	Users *basicauth.Users
 	// LoginRequired hides messages, devices and actions from clients that have not logged in.
 	LoginRequired bool
-	// ACLs restrict the topics that a user may read to those that at least one of them allows, or all of them
+	// ACLs returns the current ACLs, and may be nil. They restrict the topics that a user may read to those that at least one of them allows, or all of them
 	// if NeedsAllACLs is set. Those that leave the user unrestricted don't count. Without any, there is no restriction,
 	// but nobody may act on a network address.
-	ACLs         []*acl.File
+	ACLs         func() []*acl.File
 	NeedsAllACLs bool
 }
 
 // viewer is the client of a request to the web UI. It implements api.Viewer.
 type viewer struct {
-	user        string
-	rejection   error              // why it may not see any messages; nil if it may
-	permissions []auth.Permissions // one for each ACL
-	needsAll    bool               // see WebAccess.NeedsAllACLs
-	lacksGrant  bool               // it uses a network address or has its own topics, and no ACL grants all topics to its user by name
+	user       string
+	rejection  error              // why it may not see any messages; nil if it may
+	acls       func() []*acl.File // see WebAccess.ACLs
+	cached     atomic.Pointer[viewerPermissions]
+	needsAll   bool // see WebAccess.NeedsAllACLs
+	lacksGrant bool // it uses a network address or has its own topics, and no ACL grants all topics to its user by name
+}
+
+// viewerPermissions holds a viewer's permissions in each of the ACLs.
+type viewerPermissions struct {
+	acls []*acl.File
+	all  []auth.Permissions
+}
+
+// permissions returns those in the current ACLs, which can be replaced while a response is streamed.
+func (v *viewer) permissions() *viewerPermissions {
+	var acls []*acl.File
+	if v.acls != nil {
+		acls = v.acls()
+	}
+	p := v.cached.Load()
+	if p == nil || !slices.Equal(p.acls, acls) {
+		p = &viewerPermissions{acls: acls}
+		for _, file := range acls {
+			p.all = append(p.all, file.Permissions(v.user, ""))
+		}
+		v.cached.Store(p)
+	}
+	return p
 }
 
 // MayReceive implements api.Viewer.
@@ -66,7 +91,7 @@ func (v *viewer) allows(check func(auth.Permissions) bool) bool {
 		return false
 	}
 	isAllowed, isDenied := false, false
-	for _, p := range v.permissions {
+	for _, p := range v.permissions().all {
 		switch {
 		case p.IsUnrestricted():
 		case check(p):
@@ -125,15 +150,15 @@ func (s *Server) identify(clients audience, h http.Handler) http.Handler {
 		case s.Web.LoginRequired:
 			v.rejection = basicauth.ErrNoCredentials
 		}
-		for _, file := range s.Web.ACLs {
-			v.permissions = append(v.permissions, file.Permissions(v.user, ""))
-		}
+		v.acls = s.Web.ACLs
+		v.cached.Store(nil)
+		acls := v.permissions().acls
 		// Devices' passwords often cross the network in clear text, so what all users may do is not enough there. The
 		// listener's address decides, not the client's, which a proxy or a tunnel turns into a loopback address.
 		isOnNetwork := clients == authenticated && !admission.IsLoopback(s.HTTP)
-		hasTopics := slices.ContainsFunc(s.Web.ACLs, func(file *acl.File) bool { return file.HasTopics(v.user) })
+		hasTopics := slices.ContainsFunc(acls, func(file *acl.File) bool { return file.HasTopics(v.user) })
 		if isOnNetwork || hasTopics { // an application that needs all topics is no operator
-			v.lacksGrant = !slices.ContainsFunc(s.Web.ACLs, func(file *acl.File) bool { return file.GrantsAll(v.user) })
+			v.lacksGrant = !slices.ContainsFunc(acls, func(file *acl.File) bool { return file.GrantsAll(v.user) })
 		}
 		h.ServeHTTP(w, r.WithContext(ctx))
 	})

@@ -15,13 +15,16 @@ import (
 // cardACL lets devices publish anywhere and read their own topics, and the user admin do everything.
 const cardACL = "pattern write #\npattern read %u/#\nuser admin\ntopic readwrite #\n"
 
-func openACLs(t *testing.T, texts ...string) (files []*acl.File) {
+func fixedACLs(files ...*acl.File) func() []*acl.File { return func() []*acl.File { return files } }
+
+func openACLs(t *testing.T, texts ...string) func() []*acl.File {
+	var files []*acl.File
 	for _, text := range texts {
 		path := filepath.Join(t.TempDir(), "acl")
 		await.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 		files = append(files, acl.Open(path))
 	}
-	return files
+	return fixedACLs(files...)
 }
 
 // requestAs returns a request from a user whose password Server.Auth has checked. It comes from a loopback

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"cistern/bridge/mqtt"
 	"cistern/gossip/metadata"
 )
 
@@ -60,17 +61,55 @@ func (c *Config) withAuditStream() *Config {
 }
 
 // WithLive returns a copy of c that has the values of next for all live options: see [IsLive]. That is the config of a gateway
-// that was started with c and has reloaded next.
+// that ran with c and has reloaded next.
 func (c *Config) WithLive(next *Config) *Config {
 	live := c.withAuditStream()
+	live.MQTT.Listeners = slices.Clone(c.MQTT.Listeners)
 	values := live.namedValues()
 	for key, value := range next.withAuditStream().namedValues() {
-		if own, exists := values[key]; exists && IsLive(key) {
+		if own, exists := values[key]; exists && IsLive(key) && !IsAccessFile(key) {
 			own.Set(value)
 		}
 	}
 	live.Uplink.Schedule = next.Uplink.Schedule // derived from a live option
+	live.takeAccessFiles(next)
 	return live
+}
+
+// IsAccessFile reports whether an option names an ACL or a CRL.
+func IsAccessFile(key string) bool {
+	return strings.HasSuffix(key, ".acl_file") || strings.HasSuffix(key, ".crl_file")
+}
+
+// takeAccessFiles gives c the ACLs and CRLs of next. A listener whose other options have changed keeps its files until the
+// restart, because the new ones may be safe only with those options: with passwords = "verify", for example. For the same
+// reason, such a listener delays the removal of the ACL in [mqtt].
+func (c *Config) takeAccessFiles(next *Config) {
+	candidates := slices.Clone(next.MQTT.Listeners)
+	areAllSame := true
+	for i := range c.MQTT.Listeners {
+		l := &c.MQTT.Listeners[i]
+		j := slices.IndexFunc(candidates, func(other mqtt.Listener) bool {
+			other.ACLFile, other.CRLFile = l.ACLFile, l.CRLFile
+			return reflect.DeepEqual(*l, other)
+		})
+		if j < 0 {
+			areAllSame = false
+			continue
+		}
+		*l = candidates[j]
+		candidates = slices.Delete(candidates, j, j+1)
+	}
+	kafka := c.Kafka
+	kafka.CRLFile = next.Kafka.CRLFile
+	if reflect.DeepEqual(kafka, next.Kafka) {
+		c.Kafka = kafka
+	} else {
+		areAllSame = false
+	}
+	if next.MQTT.ACLFile != "" || areAllSame {
+		c.MQTT.ACLFile = next.MQTT.ACLFile
+	}
 }
 
 // Changes returns the sorted options that differ between c and next, both of which must come from Load. An option also counts

@@ -42,9 +42,23 @@ func (s *SiteConfig) observe(ctx context.Context, site *configdata.Site, d *conf
 		flow = s.baseline(p.Revision) // d includes that change, which may already have broken something
 	} else {
 		flow = s.gateway.Observe(ctx)
+		if isAccessChange(s.dir.Changes(d, &next)) {
+			flow = flow.withoutClients()
+		}
 	}
 	flow.ChangesACL = slices.ContainsFunc(siteconfig.ChangedOptions(cmp.Or(site.Committed, site.Inherited), d), affectsACL)
 	return flow, nil
+}
+
+// isAccessChange reports whether the options include an ACL or a CRL, and nothing else that could stop a client. Such a change
+// may be meant to stop any or all of them, and a rollback would let a stolen device in again. A mistake in it loses nothing: denied
+// messages are kept, and the operator can still reach the site.
+func isAccessChange(options []string) bool {
+	affectsClients := func(option string) bool {
+		table, _, _ := strings.Cut(option, ".")
+		return !config.IsAccessFile(option) && !slices.Contains([]string{"uplink", "downlink", "status", "log"}, table)
+	}
+	return slices.ContainsFunc(options, config.IsAccessFile) && !slices.ContainsFunc(options, affectsClients)
 }
 
 // affectsACL reports whether an option can change a client's permissions under the ACL.

@@ -54,6 +54,14 @@ type Flow struct {
 	ReadsCommands bool     `json:"commands,omitempty"`
 }
 
+// withoutClients returns f without its requirements on clients and their traffic.
+func (f Flow) withoutClients() Flow {
+	f.Clients = nil
+	f.HasKafkaClients = false
+	f.Traffic = api.Traffic{}
+	return f
+}
+
 // Observe measures the site's current traffic. It takes a few seconds.
 func (g *Gateway) Observe(ctx context.Context) Flow {
 	first := siteState(g.monitor.Documents(ctx))
@@ -102,7 +110,7 @@ func (g *Gateway) checkTopics(ctx context.Context, next *config.Config) error {
 // the upstream before must flow again. It is not safe for concurrent use.
 //
 // It cannot know whether a change is meant to stop some traffic. The operator says so with --force, which
-// leaves Before zero.
+// leaves Before zero. See isAccessChange for the exception.
 type HealthCheck struct {
 	Before Flow
 

@@ -11,7 +11,6 @@ import (
 	"cistern/agent/host/process"
 	"cistern/agent/kept"
 	"cistern/agent/site"
-	"cistern/bridge/auth"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/session"
@@ -31,7 +30,7 @@ func (s *Servers) newMQTTConfig(version string) mqtt.Config {
 
 		Accounts:       s.Access,
 		Access:         s.Access.ACL(),
-		ListenerAccess: map[string]auth.Access{},
+		ListenerAccess: s.Access.ListenerACLs(),
 
 		Routes:    s.Routes,
 		Appender:  s.Records,
@@ -60,11 +59,6 @@ func (s *Servers) newMQTTConfig(version string) mqtt.Config {
 	c.Limits.ReceiveMaximum = s.config.Internal.ReceiveMaximum
 	if s.config.MQTTHasUsers() {
 		c.Auth = s.Access.Verifier
-	}
-	for _, l := range m.Listeners {
-		if l.ACLFile != "" {
-			c.ListenerAccess[l.ACLFile] = s.Access.ListenerACL(l.ACLFile)
-		}
 	}
 	return c
 }

@@ -5,6 +5,7 @@ package servers
 import (
 	"context"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 
 	"github.com/VictoriaMetrics/metrics"
@@ -72,6 +73,9 @@ type Servers struct {
 	groups        *group.Coordinator
 	peers         *peers // nil on a standalone gateway
 
+	reloadMu sync.Mutex     // held by Listen and Reload
+	live     *config.Config // that of the last Reload, or nil
+
 	// Listen sets these, mqtt last. Other goroutines read them only once mqtt holds a server.
 	admitsClients bool
 	sessions      *session.Durable
@@ -113,20 +117,48 @@ func (s *Servers) Start(start part.StartFunc) {
 // Listen creates the MQTT server, opens the listeners, and starts serving Kafka clients. Unless admitsClients is set, it
 // opens none. The site must have the streams of the routes.
 func (s *Servers) Listen(start part.StartFunc, admitsClients bool) error {
+	s.reloadMu.Lock()
+	defer s.reloadMu.Unlock()
 	s.admitsClients = admitsClients
 	server := s.newMQTT()
 	if err := server.Listen(); err != nil {
 		return listen.Explain(listen.KeyMQTT, err)
 	}
-	if s.config.Kafka.Address != "" && admitsClients {
+	if s.servesKafka() {
 		if err := s.kafka.Listen(); err != nil {
 			return listen.Explain(listen.KeyKafka, err)
 		}
+	}
+	if s.live != nil {
+		s.applyLive(server)
+	}
+	if s.servesKafka() {
 		s.Logger.Info("kafka: listening", "address", s.kafka.Addr().String())
 		start(part.Kafka, s.Site.WhileMember(s.kafka.Run))
 	}
 	s.mqtt.Store(server)
 	return nil
+}
+
+func (s *Servers) servesKafka() bool { return s.config.Kafka.Address != "" && s.admitsClients }
+
+// Reload applies the ACLs and CRLs of live, a result of config.Config.WithLive, to all clients. It may be called before Listen.
+func (s *Servers) Reload(live *config.Config) {
+	s.reloadMu.Lock()
+	defer s.reloadMu.Unlock()
+	s.live = live
+	s.Access.SetACLs(&live.MQTT)
+	if server := s.MQTT(); server != nil {
+		s.applyLive(server)
+	}
+}
+
+// applyLive passes s.live to the listeners, which must be open.
+func (s *Servers) applyLive(server *mqtt.Server) {
+	server.Reload(s.live.MQTT.Listeners, s.Access.ListenerACLs())
+	if s.servesKafka() {
+		s.kafka.SetCRLFile(s.live.Kafka.CRLFile)
+	}
 }
 
 // ServeMQTT starts serving devices. Call it after Listen.

@@ -29,8 +29,9 @@ type Accounts interface {
 type Credentials struct {
 	Peer *certs.Peer // nil without TLS
 
-	user        string // "" unless authenticated by password or certificate
+	user        string // "" unless authenticated by password or certificate, or claimed
 	hasPassword bool
+	isClaim     bool   // see UseClaim
 	passwordID  uint64 // Account.PasswordID
 }
 
@@ -40,7 +41,17 @@ const RecheckInterval = time.Second
 // ErrUserRemoved is returned by [Credentials.Check] if the user no longer exists.
 var ErrUserRemoved = errors.New("its user was removed")
 
-var errPasswordChanged = errors.New("its user's password was changed")
+var (
+	errPasswordChanged = errors.New("its user's password was changed")
+	errUserAdded       = errors.New("its name now belongs to a user, whose password it has to send")
+)
+
+// UseClaim records a name that was accepted because there are no users. It is valid until a user gets that name, or the
+// client would gain that user's topics.
+func (c *Credentials) UseClaim(user string) {
+	c.user = user
+	c.isClaim = true
+}
 
 // UseCertificate records that the client authenticated as user with a certificate.
 func (c *Credentials) UseCertificate(user string) { c.user = user }
@@ -71,6 +82,8 @@ func (c *Credentials) Check(accounts Accounts) error {
 		return ErrUserRemoved
 	case c.hasPassword && a.PasswordID != c.passwordID:
 		return errPasswordChanged
+	case c.isClaim && a.PasswordID != 0:
+		return errUserAdded
 	}
 	return nil
 }

@@ -27,13 +27,15 @@ func (s *Server) watchCredentials(ctx context.Context) {
 				c.checkPermissions()
 			}
 		}
+		s.problems.dropAllowed()
 	}
 }
 
 // revision returns a number that increases whenever users, ACLs or certificates may have changed.
 func (s *Server) revision() (sum uint64) {
+	sum = s.reloads.Load()
 	if s.config.Accounts != nil {
-		sum = s.config.Accounts.Revision()
+		sum += s.config.Accounts.Revision()
 	}
 	for _, l := range s.listeners {
 		if l.certs != nil {
@@ -56,26 +58,31 @@ func (c *conn) checkCredentials() error {
 	return err
 }
 
-// checkPermissions reports subscriptions that the client no longer has permission for. A client that was
-// denied a session because it had no permissions is disconnected once it gains some, so that it gets a
-// session when it reconnects. It is called by watchCredentials.
+// needsSessionReason ends the connection of a client that was denied a session because it had no permissions.
+const needsSessionReason = "it was granted permissions and now needs a session"
+
+// checkPermissions reports subscriptions that the client no longer has permission for, and starts those that it has gained
+// permission for. A client that was denied a session is disconnected once it has permissions, so that it gets a session
+// when it reconnects. It is called by watchCredentials.
 func (c *conn) checkPermissions() {
-	if c.permissions == nil {
-		return
-	}
 	c.mu.Lock()
 	d := c.deliveries
 	needsSession := c.needsSession
 	c.mu.Unlock()
-	if needsSession && !c.permissions.IsEmpty() {
-		c.end(packet.ServerBusy, "it was granted permissions and now needs a session")
+	if needsSession && !c.hasNoPermissions() {
+		c.end(packet.ServerBusy, needsSessionReason)
+		return
+	}
+	c.recheckDenied()
+	if p := c.permissions(); p == nil || p.IsUnrestricted() {
+		return
 	}
 	if d == nil {
 		return
 	}
 	for _, sub := range d.reader.Subscriptions() {
-		if !c.permissions.MaySubscribe(topicFilter(sub.Filter)) {
-			c.report(problem.Problem{Kind: problem.SubscriptionsRejected, Topic: sub.Filter, Denied: true, Reason: "the ACL rules no longer allow it to receive these topics"})
+		if !c.maySubscribe(sub.Filter) {
+			c.reportDenied(sub.Filter, "the ACL rules no longer allow it to receive these topics")
 			return
 		}
 	}
@@ -84,7 +91,14 @@ func (c *conn) checkPermissions() {
 // mayReceive reports whether the ACL currently allows the client to receive topic. It may be called from any
 // goroutine.
 func (c *conn) mayReceive(topic string) bool {
-	return c.permissions == nil || c.permissions.MayReceive(topic)
+	p := c.permissions()
+	return p == nil || p.MayReceive(topic)
+}
+
+// maySubscribe is like mayReceive, for at least one topic of a filter, which may be that of a shared subscription.
+func (c *conn) maySubscribe(filter string) bool {
+	p := c.permissions()
+	return p == nil || p.MaySubscribe(topicFilter(filter))
 }
 
 // isRemoved reports whether the owner of a session or will has been removed. In a multi-node site, a user

@@ -68,7 +68,8 @@ func (c *conn) tryAcquireSession(ctx context.Context, p *packet.Connect, lost []
 	if err := c.s.claimID(ctx, c, key); err != nil {
 		return nil, err
 	}
-	if err := c.checkCredentials(); err != nil { // watchCredentials may have run while c was waiting for its key
+	c.loadPermissions() // Reload and watchCredentials may have run while c was waiting for its key
+	if err := c.checkCredentials(); err != nil {
 		return nil, &packet.Error{Reason: packet.NotAuthorized, Detail: err.Error()}
 	}
 	s, err := c.openSession(ctx, p)

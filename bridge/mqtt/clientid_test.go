@@ -112,7 +112,8 @@ func TestChooseKey(t *testing.T) {
 		"names prove nothing without users": {client: anonymous, uses: uses{online("plc", eve)}, want: "plc", noUsers: true},
 	} {
 		pipe, _ := net.Pipe()
-		c := &conn{s: &Server{}, net: pipe, client: "plc", principal: tc.client.Principal(), permissions: userPermissions{tc.client.User}}
+		c := &conn{s: &Server{}, net: pipe, client: "plc", principal: tc.client.Principal()}
+		c.grant.Store(&grant{permissions: userPermissions{tc.client.User}})
 		if !tc.noUsers {
 			c.s.config.Auth = users
 		}

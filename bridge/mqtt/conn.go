@@ -48,23 +48,22 @@ type conn struct {
 
 	// Set by the serving goroutine while it handles the CONNECT, and constant afterward.
 	version           packet.Version
-	bridge            bool             // a Mosquitto bridge using MQTT 3.1 or 3.1.1
-	certified         bool             // user comes from the certificate
-	hasPassword       bool             // user has authenticated with a password
-	unverified        bool             // user is merely claimed by the client; see listener.ignoresPasswords
-	cleanStart        bool             // the client asked for a new session
-	assignedID        bool             // the server generated the client ID, so it is used only once
-	viaVIP            bool             // the client connected through Config.VirtualIP; see virtualip.go
-	notificationTopic string           // the topic on which a Mosquitto bridge reports its state, or ""
-	client            string           // set with mu held, because endLocked logs it
-	user              string           // also set with mu held; from the CONNECT or the certificate
-	sessionKey        string           // client ID scoped by user (see clientid.go); never displayed or put in a record; set with Server.mu held
-	principal         quota.Principal  // set before authenticated
-	permissions       auth.Permissions // nil if the client may use any topic
-	keepAlive         time.Duration    // 1.5 times the keep alive; 0 if there is none
-	router            *Router          // nil before the CONNACK
-	clientLimits      clientLimits     // set with mu held
-	ctx               context.Context  // canceled when the connection ends; replaced once with mu held, see renewContext
+	bridge            bool            // a Mosquitto bridge using MQTT 3.1 or 3.1.1
+	certified         bool            // user comes from the certificate
+	hasPassword       bool            // user has authenticated with a password
+	unverified        bool            // user is merely claimed by the client; see listener.ignoresPasswords
+	cleanStart        bool            // the client asked for a new session
+	assignedID        bool            // the server generated the client ID, so it is used only once
+	viaVIP            bool            // the client connected through Config.VirtualIP; see virtualip.go
+	notificationTopic string          // the topic on which a Mosquitto bridge reports its state, or ""
+	client            string          // set with mu held, because endLocked logs it
+	user              string          // also set with mu held; from the CONNECT or the certificate
+	sessionKey        string          // client ID scoped by user (see clientid.go); never displayed or put in a record; set with Server.mu held
+	principal         quota.Principal // set before authenticated
+	keepAlive         time.Duration   // 1.5 times the keep alive; 0 if there is none
+	router            *Router         // nil before the CONNACK
+	clientLimits      clientLimits    // set with mu held
+	ctx               context.Context // canceled when the connection ends; replaced once with mu held, see renewContext
 	cancel            context.CancelFunc
 
 	// Used only by the serving goroutine, except that Devices reads the atomic fields of activity.
@@ -116,23 +115,25 @@ type conn struct {
 	descriptor    int32            // idle.mu
 
 	// Readable from any goroutine. Once set, a flag other than queued is never cleared.
-	queued         atomic.Bool                  // c is waiting for its turn; the goroutine that clears the flag owns c
-	hasConnect     atomic.Bool                  // the CONNECT has been read
-	authenticated  atomic.Bool                  // the client has authenticated, so its names and principal no longer change
-	ended          atomic.Bool                  // set with mu held; see end.go
-	closing        atomic.Bool                  // see Server.DisconnectClients
-	usedLocally    atomic.Bool                  // see shouldResend
-	withdrawn      atomic.Bool                  // a message was withdrawn or superseded; see review.go
-	wasServed      atomic.Bool                  // see retainedQoS0Reviewer
-	dropped        atomic.Bool                  // the connection has ended without a DISCONNECT
-	revoked        atomic.Bool                  // its credentials are no longer valid, or it was forgotten; its will is discarded
-	persistent     atomic.Bool                  // expiry was not 0 at the CONNACK
-	listed         atomic.Pointer[roster.Entry] // nil before the CONNACK
-	successor      atomic.Pointer[conn]         // the connection that took over the client ID
-	keepsIDUntil   atomic.Int64                 // ns since Server.startTime; 0 unless c took its ID from an open connection, see keepID
-	chunkWrittenAt atomic.Int64                 // when a chunk of a large message was last written, since Server.startTime; see updateProgress
-	bytes          atomic.Int64                 // reserved from Server.memory
-	grownAt        atomic.Int64                 // when bytes last increased, in Unix ns
+	queued         atomic.Bool                         // c is waiting for its turn; the goroutine that clears the flag owns c
+	hasConnect     atomic.Bool                         // the CONNECT has been read
+	authenticated  atomic.Bool                         // the client has authenticated, so its names and principal no longer change
+	ended          atomic.Bool                         // set with mu held; see end.go
+	closing        atomic.Bool                         // see Server.DisconnectClients
+	usedLocally    atomic.Bool                         // see shouldResend
+	withdrawn      atomic.Bool                         // a message was withdrawn or superseded; see review.go
+	wasServed      atomic.Bool                         // see retainedQoS0Reviewer
+	dropped        atomic.Bool                         // the connection has ended without a DISCONNECT
+	revoked        atomic.Bool                         // its credentials are no longer valid, or it was forgotten; its will is discarded
+	persistent     atomic.Bool                         // expiry was not 0 at the CONNACK
+	grant          atomic.Pointer[grant]               // nil before authentication
+	denied         atomic.Pointer[deniedSubscriptions] // nil until the ACL denies one; only the serving goroutine adds and removes them
+	listed         atomic.Pointer[roster.Entry]        // nil before the CONNACK
+	successor      atomic.Pointer[conn]                // the connection that took over the client ID
+	keepsIDUntil   atomic.Int64                        // ns since Server.startTime; 0 unless c took its ID from an open connection, see keepID
+	chunkWrittenAt atomic.Int64                        // when a chunk of a large message was last written, since Server.startTime; see updateProgress
+	bytes          atomic.Int64                        // reserved from Server.memory
+	grownAt        atomic.Int64                        // when bytes last increased, in Unix ns
 }
 
 // scratch is working memory for decoding packets. Idle connections have none.
@@ -333,7 +334,7 @@ func (r *connReader) Read(p []byte) (int, error) {
 		clock.armed = wanted
 		clock.fired = false
 	}
-	if c.checkStop() != nil { // wake interrupts a read through the deadline, which may just have been overwritten
+	if c.checkStop() != nil || c.hasDueSubscriptions() { // these interrupt a read through the deadline, which may just have been overwritten
 		return 0, os.ErrDeadlineExceeded
 	}
 	if c.isTurnOver() { // leave the next packet in the socket, where it costs no buffer while c waits for a turn

@@ -144,7 +144,7 @@ func (c *conn) identify(ctx context.Context, p *packet.Connect) error {
 		c.setNames(AssignedIDPrefix+strings.ToLower(rand.Text()), c.user)
 		c.assignedID = true
 	}
-	c.permissions = c.s.permissionsOf(c.owner(), c.client)
+	c.loadPermissions()
 	return nil
 }
 
@@ -198,6 +198,7 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 		authenticator = c.s.config.Accounts.LateAuth()
 	}
 	if authenticator == nil {
+		c.credentials.UseClaim(string(p.UserName))
 		return nil // with no users configured, any name is accepted
 	}
 	c.credentials.UsePassword(c.s.config.Accounts, string(p.UserName))

@@ -70,7 +70,7 @@ func (c *conn) describeSession(ctx context.Context) *status.Session {
 	out := describeState(state)
 	out.InFlight = inFlight // includes those of shared subscriptions
 	if d != nil && (hasQueue || !d.reader.IsLive()) {
-		out.Queued, out.Incomplete = c.s.countQueue(ctx, &queue{client: c.client, permissions: c.permissions, state: state, hasQoS0: true})
+		out.Queued, out.Incomplete = c.s.countQueue(ctx, &queue{client: c.client, permissions: c.permissions(), state: state, hasQoS0: true})
 	}
 	return out
 }

@@ -12,8 +12,9 @@ import (
 // fileProblems returns any problems with the ACL files and the listeners' certificates.
 func (s *Server) fileProblems(now time.Time) (list []problem.Problem) {
 	acls := []auth.Access{s.config.Access}
-	for _, path := range slices.Sorted(maps.Keys(s.config.ListenerAccess)) {
-		acls = append(acls, s.config.ListenerAccess[path])
+	own := s.listenerACLs()
+	for _, path := range slices.Sorted(maps.Keys(own)) {
+		acls = append(acls, own[path])
 	}
 	for _, a := range acls {
 		if a == nil {

@@ -213,7 +213,7 @@ func (i *idle) add(c *conn, deadline time.Time) (added bool) {
 	err := c.socket.Control(func(descriptor uintptr) {
 		fd := int(descriptor)
 		i.put(fd, idleConn{c, at})
-		if i.watch(fd) == nil && c.checkStop() == nil {
+		if i.watch(fd) == nil && c.checkStop() == nil && !c.hasDueSubscriptions() {
 			added = true
 			return
 		}

@@ -84,7 +84,7 @@ func (j *Judge) checkACL(r record.Rejection, client, topic string) error {
 		return errDenied
 	}
 	if r.IsACLUnknown {
-		for acl := range j.server.config.ListenerAccess {
+		for acl := range j.server.listenerACLs() {
 			if !j.mayPublish(aclSubject{acl, r.ACLUser, client}, topic) {
 				return errDeniedByListener
 			}

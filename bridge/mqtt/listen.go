@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"cistern/bridge/auth/certs"
@@ -80,6 +81,7 @@ type listener struct {
 	extraWeight  float64          // with TLS, a connection counts as this many more toward the shared limit
 	certs        *certs.Reloader  // nil without TLS
 	tls          *tls.Config
+	aclFile      atomic.Pointer[string] // replaces config.ACLFile; nil before Server.Reload
 
 	// ignoresPasswords is true if the listener accepts any user name unverified, even though it may belong to
 	// a real user.

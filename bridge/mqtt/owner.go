@@ -15,12 +15,9 @@ var errDenied = errors.New("the ACL rules do not allow it to publish to this top
 
 // owner returns the client's user and address. After authentication it may be called from any goroutine.
 func (c *conn) owner() session.Owner {
-	o := session.Owner{User: c.verifiedUser(), Certified: c.certified, HasPassword: c.hasPassword, Address: c.principal.Address, ACL: c.listener.config.ACLFile}
+	o := session.Owner{User: c.verifiedUser(), Certified: c.certified, HasPassword: c.hasPassword, Address: c.principal.Address, ACL: c.listener.aclName()}
 	if c.unverified {
 		o.Claimed = c.user
-	}
-	if c.listener.config.SkipACL {
-		o.ACL = session.NoACL
 	}
 	return o
 }
@@ -54,10 +51,11 @@ func (s *Server) permissionsOf(o session.Owner, client string) auth.Permissions 
 // listenerAccess returns the ACL loaded from path, or nil if no listener uses that file. The path may come
 // from a session written by another gateway, which keeps the same file in a different directory.
 func (s *Server) listenerAccess(path string) (found auth.Access) {
-	if a, ok := s.config.ListenerAccess[path]; ok {
+	acls := s.listenerACLs()
+	if a, ok := acls[path]; ok {
 		return a
 	}
-	for other, a := range s.config.ListenerAccess {
+	for other, a := range acls {
 		if filepath.Base(other) != filepath.Base(path) {
 			continue
 		}
@@ -81,12 +79,15 @@ func (noPermissions) IsEmpty() bool                        { return true }
 func (noPermissions) IsUnrestricted() bool                 { return false }
 
 // hasNoPermissions reports whether the client is denied every topic.
-func (c *conn) hasNoPermissions() bool { return c.permissions != nil && c.permissions.IsEmpty() }
+func (c *conn) hasNoPermissions() bool {
+	p := c.permissions()
+	return p != nil && p.IsEmpty()
+}
 
 // mayMirror reports whether the ACL grants the client [auth.MirrorTopic].
 func (c *conn) mayMirror() bool {
 	if strings.HasPrefix(c.client, "$") || strings.HasPrefix(c.user, "$") { // with `pattern write %c/#` or %u, it would grant that to itself
 		return false
 	}
-	return auth.MayMirror(c.permissions)
+	return auth.MayMirror(c.permissions())
 }

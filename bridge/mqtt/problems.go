@@ -40,7 +40,7 @@ type Problems struct {
 	limiter       *loglimit.Logger
 
 	mu  sync.Mutex
-	all map[problemKey]*problem.Problem
+	all map[problemKey]*problemEntry
 }
 
 // NewProblems returns an empty list, which registers its counter in set.
@@ -48,7 +48,7 @@ func NewProblems(set *metrics.Set, log *slog.Logger) *Problems {
 	return &Problems{
 		quotaExceeded: metric.Counter(set, "cistern_quota_exceeded_total", "Number of times that a shared limit was reached and the user or address using the most was throttled or evicted."),
 		limiter:       loglimit.New(log),
-		all:           map[problemKey]*problem.Problem{},
+		all:           map[problemKey]*problemEntry{},
 	}
 }
 
@@ -70,13 +70,22 @@ func (p *Problems) ReportShortage(s quota.Shortage) { p.Report(problem.FromShort
 
 type problemKey struct{ kind, client, user, address, limit string }
 
+type problemEntry struct {
+	problem.Problem
+	denials []*denial // oldest first
+}
+
 // add adds t, or increments its count if it is already known.
 func (p *Problems) add(t problem.Problem) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.addLocked(t)
+}
+
+func (p *Problems) addLocked(t problem.Problem) *problemEntry {
 	t.Client = displayName(t.Client)
 	t.User = displayName(t.User)
 	t.Topic = displayName(t.Topic)
-	p.mu.Lock()
-	defer p.mu.Unlock()
 	now := time.Now()
 	p.expire(now)
 	e := p.entry(&t)
@@ -91,11 +100,12 @@ func (p *Problems) add(t problem.Problem) {
 	e.Denied = t.Denied
 	e.WrongPassword = t.WrongPassword
 	e.Last = now
+	return e
 }
 
 // entry returns the entry for t. When too many devices have problems, additional devices at the same address
 // share one entry, and eventually all additional devices do.
-func (p *Problems) entry(t *problem.Problem) *problem.Problem {
+func (p *Problems) entry(t *problem.Problem) *problemEntry {
 	key := problemKey{kind: t.Kind, client: t.Client, user: t.User, address: t.Address, limit: t.Limit}
 	if t.Kind == problem.DevicesLimited {
 		key.limit = t.Reason
@@ -119,16 +129,16 @@ func (p *Problems) entry(t *problem.Problem) *problem.Problem {
 		key = problemKey{kind: t.Kind}
 	}
 	if p.all[key] == nil {
-		p.all[key] = &problem.Problem{Kind: t.Kind, Client: key.client, User: key.user, Address: key.address}
+		p.all[key] = &problemEntry{Kind: t.Kind, Client: key.client, User: key.user, Address: key.address}
 	}
 	return p.all[key]
 }
 
 func (p *Problems) expire(now time.Time) {
-	maps.DeleteFunc(p.all, func(_ problemKey, t *problem.Problem) bool {
+	maps.DeleteFunc(p.all, func(_ problemKey, t *problemEntry) bool {
 		ttl := problemExpiry
 		serverBusy := t.Kind == problem.DevicesRejected && t.Uncertain
-		maybeSharedID := t.Kind == problem.ClientIDShared && !isCertain(t)
+		maybeSharedID := t.Kind == problem.ClientIDShared && !isCertain(&t.Problem)
 		if serverBusy || maybeSharedID {
 			ttl = uncertainExpiry
 		}
@@ -152,7 +162,7 @@ func (p *Problems) Recovered(client, user, address string) {
 	user = displayName(user)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	maps.DeleteFunc(p.all, func(k problemKey, _ *problem.Problem) bool {
+	maps.DeleteFunc(p.all, func(k problemKey, _ *problemEntry) bool {
 		sameUser := k.user == user && user != ""
 		unnamed := k.client == "" && k.user == ""
 		sameDevice := k.client == client || sameUser || unnamed
@@ -176,7 +186,7 @@ func (p *Problems) remove(kind, client string) {
 	client = displayName(client)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	maps.DeleteFunc(p.all, func(k problemKey, _ *problem.Problem) bool { return k.kind == kind && k.client == client })
+	maps.DeleteFunc(p.all, func(k problemKey, _ *problemEntry) bool { return k.kind == kind && k.client == client })
 }
 
 // list returns copies of the problems, most frequent first.
@@ -184,13 +194,13 @@ func (p *Problems) list() []problem.Problem {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.expire(time.Now())
-	all := slices.SortedFunc(maps.Values(p.all), func(a, b *problem.Problem) int {
+	all := slices.SortedFunc(maps.Values(p.all), func(a, b *problemEntry) int {
 		return cmp.Or(cmp.Compare(b.Count, a.Count), a.First.Compare(b.First), cmp.Compare(a.Client, b.Client))
 	})
 	list := []problem.Problem{}
 	for _, t := range all {
-		if isCertain(t) {
-			list = append(list, *t)
+		if isCertain(&t.Problem) {
+			list = append(list, t.Problem)
 		}
 	}
 	return list

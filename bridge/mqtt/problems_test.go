@@ -281,7 +281,7 @@ func TestReconnectIsNotSharedClientID(t *testing.T) {
 // An attacker uses many client IDs. The table stays small, contains an entry with the attacker's address, and
 // still has space for other devices.
 func TestProblemsAreBounded(t *testing.T) {
-	s := &Problems{all: map[problemKey]*problem.Problem{}}
+	s := &Problems{all: map[problemKey]*problemEntry{}}
 	for i := range 1000 {
 		s.add(problem.Problem{Kind: problem.DevicesRejected, Client: fmt.Sprint("guess-", i), Address: "10.0.0.66"})
 	}
@@ -314,7 +314,7 @@ func TestProblemsAreBounded(t *testing.T) {
 
 func TestProblemsExpire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &Problems{all: map[problemKey]*problem.Problem{}}
+		s := &Problems{all: map[problemKey]*problemEntry{}}
 		s.add(problem.Problem{Kind: problem.DevicesRejected, Client: "a"})
 		time.Sleep(problemExpiry)
 		s.add(problem.Problem{Kind: problem.DevicesRejected, Client: "b"})

@@ -267,7 +267,7 @@ func (c *conn) submit(ctx context.Context, d *destination, p *packet.Publish, do
 	if d.route == nil {
 		return d.rejection()
 	}
-	if c.permissions != nil && !c.permissions.MayPublish(d.topic) {
+	if p := c.permissions(); p != nil && !p.MayPublish(d.topic) {
 		return errDenied
 	}
 	r := c.toRecord(d, p)

@@ -46,8 +46,12 @@ func (c *conn) receive() error {
 		if errors.Is(err, errIdle) {
 			return err
 		}
+		if errors.Is(err, errSubscriptionsDue) {
+			c.queueSubscribe(c.subscribeDenied)
+			return errIdle
+		}
 		if err == nil && h.Type == packet.TypeSubscribe {
-			c.queueSubscribe(h, body)
+			c.queueSubscribe(func() error { return c.handleAndReport(h, body) })
 			return errIdle
 		}
 		if err == nil {
@@ -63,16 +67,23 @@ func (c *conn) receive() error {
 	}
 }
 
+func (c *conn) handleAndReport(h packet.Header, body []byte) error {
+	err := c.handle(h, body)
+	if err != nil {
+		c.reportPacket(err, h, body)
+	}
+	return err
+}
+
 // subscribeSpareDelay is the workers.spareDelay for SUBSCRIBE packets.
 const subscribeSpareDelay = 5 * time.Millisecond
 
-// queueSubscribe hands c to a separate worker pool, which handles the SUBSCRIBE and then queues c for a turn.
+// queueSubscribe hands c to a separate worker pool, which calls subscribe and then queues c for a turn.
 // The caller must not use c afterward. The pool is separate because every subscription needs the fan-out
 // lock, and thousands of clients contend for it after a power failure.
-func (c *conn) queueSubscribe(h packet.Header, body []byte) {
+func (c *conn) queueSubscribe(subscribe func() error) {
 	c.inTurn(c.s.subscribeTurns, &c.s.subscribing, func(func()) {
-		if err := c.handle(h, body); err != nil {
-			c.reportPacket(err, h, body)
+		if err := subscribe(); err != nil {
 			c.s.workers.Go(func() { c.finish(err) })
 			return
 		}
@@ -102,6 +113,9 @@ func (c *conn) next() (packet.Header, []byte, error) {
 	for {
 		if err := c.checkStop(); err != nil {
 			return packet.Header{}, nil, err
+		}
+		if c.hasDueSubscriptions() {
+			return packet.Header{}, nil, errSubscriptionsDue
 		}
 		h, body, err := c.in.Next()
 		if errors.Is(err, os.ErrDeadlineExceeded) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/roster"
@@ -50,6 +51,9 @@ type Server struct {
 	writers     writers
 	workers     workers
 	subscribing workers // see conn.queueSubscribe
+
+	acls    atomic.Pointer[map[string]auth.Access] // replaces Config.ListenerAccess; nil before Reload
+	reloads atomic.Uint64
 
 	connectTurns, shortTurns, bulkTurns *turnQueue // see conn.queueTurn
 	subscribeTurns, closeTurns          *turnQueue

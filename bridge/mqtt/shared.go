@@ -33,7 +33,8 @@ func (c *conn) Fits(m *record.Message, delivery fanout.Delivery) bool {
 // MayReceiveAll reports whether the client may receive every topic that matches filter. It is called by the
 // fan-out.
 func (c *conn) MayReceiveAll(filter string) bool {
-	return c.permissions == nil || c.permissions.MayReceiveAll(filter)
+	p := c.permissions()
+	return p == nil || p.MayReceiveAll(filter)
 }
 
 // ReportBlockedShare is called by the fan-out when a shared subscription cannot currently deliver anything

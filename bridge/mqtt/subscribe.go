@@ -81,8 +81,8 @@ func (c *conn) awaitPublished() {
 func (c *conn) awaitInterest(filters []string) (release func()) {
 	var allowed []string
 	for _, filter := range filters {
-		if filter = topicFilter(filter); c.permissions == nil || c.permissions.MaySubscribe(filter) {
-			allowed = append(allowed, filter)
+		if c.maySubscribe(filter) {
+			allowed = append(allowed, topicFilter(filter))
 		}
 	}
 	return c.s.config.Interest.Await(c.ctx, allowed)
@@ -90,13 +90,14 @@ func (c *conn) awaitInterest(filters []string) (release func()) {
 
 func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
 	filter := s.Filter
+	c.forgetDenied(func(denied string) bool { return denied == filter })
 	switch {
 	case strings.Count(filter, "/") >= maxTopicLevels:
 		return packet.TopicFilterInvalid
 	case strings.HasPrefix(filter, packet.SharedPrefix) && fanout.SharedFilter(filter) == "":
 		return packet.TopicFilterInvalid
-	case c.permissions != nil && !c.permissions.MaySubscribe(topicFilter(filter)):
-		c.report(problem.Problem{Kind: problem.SubscriptionsRejected, Topic: filter, Denied: true, Reason: "the ACL rules allow it to receive none of these topics"})
+	case !c.maySubscribe(filter):
+		c.deny(s)
 		return packet.NotAuthorized
 	case c.s.config.Logs == nil:
 		return packet.ImplementationSpecificError
@@ -162,6 +163,7 @@ func (c *conn) unsubscribe(body []byte) error {
 // removeSubscription removes a subscription. It reports whether the client had one with this filter.
 func (c *conn) removeSubscription(filter string) bool {
 	delete(c.unsaved, filter)
+	c.forgetDenied(func(denied string) bool { return denied == filter })
 	return c.reader != nil && c.reader.Unsubscribe(filter)
 }
 

@@ -7,14 +7,15 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 
 	"cistern/agent/config"
 	"cistern/agent/config/configdata"
+	"cistern/bridge/auth/acl"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/fault"
 	"cistern/gossip/base/sys"
@@ -40,9 +41,10 @@ type Dir struct {
 
 	mu      sync.Mutex
 	state   configdata.State
-	lock    io.Closer     // nil until there is a site config
-	running config.Config // the configuration that this process started with
-	layers  config.Layers // of the configuration in effect
+	lock    io.Closer      // nil until there is a site config
+	running config.Config  // the configuration that this process started with
+	live    *config.Config // the result of the last Reload, or running
+	layers  config.Layers  // of the configuration in effect
 	ignored []string
 
 	rolledBack *configdata.Document // see RolledBackAtStart
@@ -55,6 +57,7 @@ var ErrInUse = vfs.ErrLocked
 // Open reads a gateway's stored site config, which may have been left by a process that was just killed.
 func Open(data string, check func(config.Config) error) (*Dir, error) {
 	f := &Dir{data: data, check: check}
+	f.live = &f.running
 	text, err := os.ReadFile(f.path(stateFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		if _, err := os.Stat(filepath.Join(f.path(filesDir), textFile)); err != nil {
@@ -183,14 +186,31 @@ func (d *Dir) Start(c config.Sources) (config.Config, error) {
 			err = nil
 		}
 	}
+	if err == nil && d.loadErr == nil {
+		d.loadErr = d.checkACLs(&next)
+	}
 	d.running = next
 	d.layers = next.Layers()
 	d.ignored = next.Ignored()
 	return next, err
 }
 
+// checkACLs returns the error of an invalid ACL in the site config, which an earlier version may have accepted.
+func (d *Dir) checkACLs(c *config.Config) error {
+	for _, path := range c.MQTT.ACLFiles() {
+		if !HasFile(d.data, path) {
+			continue
+		}
+		if err := acl.Open(path).Problem(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // LoadError returns the reason that Start could not load the current site config, or nil. A member of a site
-// then runs with only its local config, because the others need its vote and its replicas. It must admit no clients.
+// then runs with only its local config, because the others need its vote and its replicas. If only an ACL is invalid, any
+// gateway runs with the site config, so that the operator can send a corrected one. In both cases it must admit no clients.
 func (d *Dir) LoadError() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -235,7 +255,8 @@ func (d *Dir) Reload() (*config.Config, error) {
 	d.layers = next.Layers()
 	d.layers.NeedsRestart = d.running.NeedsRestart(&next)
 	d.ignored = next.Ignored()
-	return d.running.WithLive(&next), nil
+	d.live = d.live.WithLive(&next)
+	return d.live, nil
 }
 
 // Ignored returns config.Config.Ignored for the site config in effect.
@@ -387,14 +408,35 @@ func (d *Dir) Begin(doc *configdata.Document, forceRestart bool) (needsRestart b
 	if err := writeDocument(cmp.Or(s.Current, new(configdata.Document)), d.path(previousDir), d.path(filesDir)); err != nil {
 		return false, err
 	}
-	hasNewFiles := !maps.EqualFunc(doc.Files, cmp.Or(s.Current, new(configdata.Document)).Files, configdata.IsSameFile)
 	// A bad certificate only shows up on a new connection, and after a change through Kafka, the operator could then no
-	// longer reach the site to fix it. A gateway that has missed a committed change must not keep an outdated ACL for a moment.
+	// longer reach the site to fix it. A gateway that has missed a committed change must not keep an outdated file for a moment,
+	// and a reload reads only those of live options at once.
+	hasNewFiles := slices.ContainsFunc(d.newFiles(doc, &next), func(option string) bool { return !config.IsLive(option) })
 	mustReconnect := hasNewFiles && (doc.Derived != nil || doc.Committed)
 	needsRestart = forceRestart || mustReconnect || len(d.running.NeedsRestart(&next)) > 0
 	s.Candidate = doc
 	s.Started = !needsRestart
 	return needsRestart, d.save(s)
+}
+
+// newFiles returns the options that name a file which doc adds or changes. next is the configuration with doc.
+func (d *Dir) newFiles(doc *configdata.Document, next *config.Config) (options []string) {
+	current := cmp.Or(d.state.Current, new(configdata.Document))
+	for _, f := range next.Files() {
+		name := filepath.Base(f.Path)
+		if filepath.Dir(f.Path) == d.path(filesDir) && !configdata.IsSameFile(doc.Files[name], current.Files[name]) {
+			options = append(options, f.Key)
+		}
+	}
+	return options
+}
+
+// Changes returns the options whose value or file would change on this gateway with doc, as config.Config.Changes names them.
+// next is the result of Validate.
+func (d *Dir) Changes(doc *configdata.Document, next *config.Config) []string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return append(d.live.Changes(next), d.newFiles(doc, next)...)
 }
 
 // Commit ends the rollout and makes the given document the current one.

@@ -53,13 +53,28 @@ var _ auth.Access = (*File)(nil)
 
 // Open reads an ACL file. All topics are denied until the file is readable and valid. If path is "", all are allowed.
 func Open(path string) *File {
-	f := &File{path: path, watch: textfile.NewWatch(path)}
-	f.rules.Store(&rules{})
-	if path == "" {
-		f.rules.Store(noFile())
-	}
-	_ = f.refresh() // the error stays in f.readErr
+	f := new(File)
+	f.SetPath(path)
 	return f
+}
+
+// SetPath reads the rules from a file now, and follows that file from then on. All permissions reflect that. If the file can't be
+// used, the last valid rules stay in effect, or all topics are denied if there were none. If path is "", all are allowed.
+func (f *File) SetPath(path string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.path = path
+	f.watch = textfile.NewWatch(path)
+	f.readErr = nil
+	f.loads++
+	if path == "" {
+		f.valid = nil
+		f.rules.Store(noFile())
+		return
+	}
+	if err := f.refreshLocked(); err != nil && f.valid == nil {
+		f.rules.Store(&rules{})
+	}
 }
 
 // OpenWithUsers is like [Open], and adds the topics of users. Existing permissions follow a change of those with the next call
@@ -95,6 +110,10 @@ func Check(path string, text []byte) error {
 func (f *File) refresh() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	return f.refreshLocked()
+}
+
+func (f *File) refreshLocked() error {
 	if f.path == "" {
 		return nil
 	}

@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"cistern/gossip/base/textfile"
@@ -87,8 +88,13 @@ func (s *Server) User(c *tls.ConnectionState) (string, error) {
 // Reloader holds the current certificate of a listener and reloads its files when they change. If the new files
 // are invalid, the previous certificate stays in use.
 type Reloader struct {
-	files Server
-	value *textfile.Value[serverState]
+	files   Server
+	current atomic.Pointer[watchedFiles]
+}
+
+type watchedFiles struct {
+	value    *textfile.Value[serverState]
+	fallback serverState
 }
 
 // serverState is the parsed contents of a listener's files.
@@ -101,15 +107,46 @@ type serverState struct {
 
 // Open reads the files and returns a [Reloader] for them. Errors are reported by [Reloader.Certificate].
 func (s Server) Open() *Reloader {
-	k := &Reloader{files: s, value: textfile.NewValue(s.load, s.CertFile, s.KeyFile, s.CAFile, s.CRLFile, s.ChainFile)}
-	_, _ = k.value.Get() // Certificate returns the error
-	return k
+	r := &Reloader{files: s}
+	r.watch(s, serverState{})
+	return r
+}
+
+// SetCRLFile replaces the CRLFile, which may be "", and reads all files again. It is not for concurrent calls.
+func (r *Reloader) SetCRLFile(path string) {
+	s := r.files
+	s.CRLFile = path
+	previous, _ := r.get()
+	r.watch(s, previous)
+}
+
+// watch reads and follows the files of s. Until they are valid, fallback stays in use.
+func (r *Reloader) watch(s Server, fallback serverState) {
+	load := func(previous serverState) (serverState, error) {
+		if previous.config == nil {
+			previous = fallback
+		}
+		return s.load(previous)
+	}
+	files := &watchedFiles{textfile.NewValue(load, s.CertFile, s.KeyFile, s.CAFile, s.CRLFile, s.ChainFile), fallback}
+	_, _ = files.value.Get() // Certificate returns the error
+	r.current.Store(files)
+}
+
+// get returns the state in use, and the error of the current files.
+func (r *Reloader) get() (serverState, error) {
+	files := r.current.Load()
+	state, err := files.value.Get()
+	if state.config == nil {
+		state = files.fallback
+	}
+	return state, err
 }
 
 // Config returns the listener's TLS configuration. Each new connection uses the current certificate.
 func (r *Reloader) Config() *tls.Config {
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
-		l, err := r.value.Get()
+		l, err := r.get()
 		if l.config == nil {
 			return nil, err
 		}
@@ -121,7 +158,7 @@ func (r *Reloader) Config() *tls.Config {
 // current files are unreadable or invalid, in which case the certificate may come from an earlier version of
 // them.
 func (r *Reloader) Certificate() (*x509.Certificate, error) {
-	l, err := r.value.Get()
+	l, err := r.get()
 	if err != nil && l.leaf != nil {
 		err = fmt.Errorf("%w; the previous certificate stays in use until the gateway is restarted", err)
 	}
@@ -130,12 +167,12 @@ func (r *Reloader) Certificate() (*x509.Certificate, error) {
 
 // Revision returns a number that increases whenever the result of [Peer.Check] may have changed.
 func (r *Reloader) Revision() uint64 {
-	l, _ := r.value.Get()
+	l, _ := r.get()
 	return l.loads
 }
 
 func (r *Reloader) currentTrust() trustStore {
-	l, _ := r.value.Get()
+	l, _ := r.get()
 	return l.trust
 }
 

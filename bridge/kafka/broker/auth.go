@@ -365,6 +365,7 @@ func (s *Server) checkPlain(ctx context.Context, c *client, message []byte) (use
 		authenticator = s.cfg.Accounts.LateAuth()
 	}
 	if authenticator == nil {
+		c.auth.presented.UseClaim(user)
 		return user, nil
 	}
 	c.auth.presented.UsePassword(s.cfg.Accounts, user)

@@ -209,6 +209,13 @@ func (s *Server) Listen() error {
 	return err
 }
 
+// SetCRLFile replaces the CRLFile of the listener, also for open connections. Call it after Listen.
+func (s *Server) SetCRLFile(path string) {
+	if s.certs != nil {
+		s.certs.SetCRLFile(path)
+	}
+}
+
 // Addr returns the address of the open listener.
 func (s *Server) Addr() net.Addr { return s.ln.Addr() }
 

@@ -102,6 +102,9 @@ func (m *Memory) Close(id string, e End) {
 	r.state = e.State
 	r.ended = e.State == nil || e.Expiry == 0
 	r.takenOver = e.TakenOver
+	if e.ACL != nil {
+		r.client.ACL = *e.ACL
+	}
 	expiry := time.Duration(e.Expiry) * time.Second
 	if w := r.client.Will; w != nil && e.Will {
 		delay := min(time.Duration(w.Delay)*time.Second, expiry)

@@ -441,6 +441,9 @@ func (d *Durable) Close(id string, end End) {
 	e.EndedAt = d.clock.now()
 	e.State = state
 	e.Expiry = end.Expiry
+	if end.ACL != nil {
+		e.ACL = *end.ACL
+	}
 	if !end.Will {
 		e.Will = nil
 	}

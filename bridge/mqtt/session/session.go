@@ -201,6 +201,7 @@ type End struct {
 	// client connects, even with CleanStart; see MQTT-3.1.2-8.)
 	Stopped, TakenOver bool
 
+	ACL     *string   // replaces Owner.ACL, which may have changed during the connection; nil to keep it
 	HeardAt time.Time // when the client last sent something; zero if that may have arrived late
 }
 
