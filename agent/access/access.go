@@ -29,10 +29,11 @@ type Control struct {
 	Users    *users.Store
 	Verifier *users.Verifier
 
-	config    *config.Config
-	acl       *acl.File // that of [mqtt], with the users' own topics; it need not have a file
-	listeners atomic.Pointer[listenerACLs]
-	audit     *audit.Log
+	config      *config.Config
+	acl         *acl.File // that of [mqtt], with the users' own topics; it need not have a file
+	listeners   atomic.Pointer[listenerACLs]
+	ineffective ineffectiveCache
+	audit       *audit.Log
 }
 
 // Open loads the users and the ACLs. It returns an error if one of their local files can't be used.
@@ -54,7 +55,7 @@ func Open(file *config.Config, s *site.Site, tables *streams.Tables, auditLog *a
 	}
 	c.acl = acl.OpenWithUsers(file.MQTT.ACLFile, userTopics{c.Users})
 	c.listeners.Store(new(listenerACLs))
-	c.SetACLs(&file.MQTT)
+	c.SetACLs(file)
 	if err := c.checkLocalACLs(); err != nil {
 		return nil, err
 	}

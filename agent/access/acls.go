@@ -13,6 +13,7 @@ import (
 
 // listenerACLs holds what depends on the ACL files that the listeners name. It is immutable.
 type listenerACLs struct {
+	config   *config.Config // the live one
 	byPath   map[string]*acl.File
 	web      []*acl.File // see admin.WebAccess.ACLs
 	revision uint64      // added to those of the files, so that the sum never decreases
@@ -52,11 +53,12 @@ func (c *Control) checkLocalACLs() error {
 	return nil
 }
 
-// SetACLs reads the ACL files that m names, and applies them at once. It is not for concurrent calls.
-func (c *Control) SetACLs(m *config.MQTT) {
+// SetACLs reads the ACL files that live names, and applies them at once. It is not for concurrent calls.
+func (c *Control) SetACLs(live *config.Config) {
+	m := &live.MQTT
 	c.acl.SetPath(m.ACLFile)
 	old := c.listeners.Load()
-	next := &listenerACLs{byPath: map[string]*acl.File{}, revision: old.sum()}
+	next := &listenerACLs{config: live, byPath: map[string]*acl.File{}, revision: old.sum() + 1}
 	for _, l := range m.Listeners {
 		if l.ACLFile == "" {
 			continue

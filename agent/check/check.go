@@ -41,9 +41,17 @@ var discard = slog.New(slog.DiscardHandler)
 
 // Config validates a config along with its templates, certificates and password files. It returns an error if
 // the gateway cannot start with it. It returns warnings if the gateway can start, but devices could not
-// connect or files are not adequately protected.
+// connect, rules have no effect, or files are not adequately protected.
 func Config(c config.Config) (warnings []string, err error) {
 	c.Gateway.Name = datadir.Name(&c.Gateway)
+	if warnings, err = validate(c); err != nil {
+		return warnings, err
+	}
+	return append(warnings, unknownUsers(&c, func() ([]string, bool) { return storedUsers(&c) })...), nil
+}
+
+// validate is the part of Config that does not open the data directory.
+func validate(c config.Config) (warnings []string, err error) {
 	if c.MQTT.PasswordFile != "" {
 		v, err := users.Watch(c.MQTT.PasswordFile)
 		if err != nil {
@@ -200,6 +208,7 @@ func checkSocket(c *config.Config, dataIsUsable bool) error {
 
 // SiteConfig validates a config that has a site config applied to it.
 func SiteConfig(c config.Config) error {
-	_, err := Config(c)
+	c.Gateway.Name = datadir.Name(&c.Gateway)
+	_, err := validate(c)
 	return err
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
+	"cistern/agent/access"
 	"cistern/agent/admin/tail"
 	"cistern/agent/config"
 	"cistern/agent/datadir"
@@ -41,6 +42,7 @@ type Preview struct {
 	Upstream *uplink.Upstream
 	Site     *site.Site
 	Sessions *table.Table
+	Users    access.KnownUsers
 }
 
 // RecentTopics is [tail.Source.RecentTopics].

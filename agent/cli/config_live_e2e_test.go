@@ -149,7 +149,7 @@ func TestRestartIsAnnounced(t *testing.T) {
 			t.Errorf("%s: restarted = %t", change, hasRestarted)
 		}
 	}
-	set("mqtt.acl_file=acl uplink.linger=2s", "mqtt.acl_file")
+	set("mqtt.acl_file=acl uplink.linger=2s", "")
 	g.write("acl", "topic readwrite plant/#")
 	set("mqtt.acl_file=acl", "")
 	set("stream.cistern.audit.retention=30d stream.mqtt.when_full=drop_oldest", "")

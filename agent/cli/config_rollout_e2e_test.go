@@ -18,6 +18,8 @@ import (
 
 	"cistern/agent/admin/audit"
 	"cistern/agent/api"
+	"cistern/agent/config/configdata"
+	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
 	"cistern/gossip/base/retry"
@@ -68,8 +70,8 @@ func TestMissingTopicIsRefusedBeforeTheRollout(t *testing.T) {
 func TestRolloutChecksTheFlow(t *testing.T) {
 	t.Parallel()
 	for change, want := range map[string]string{
-		"uplink.kafka.topic=plnat.{stream}": "the drain of mqtt/0 is ",
-		"mqtt.acl_file=deny":                `client "press", topic "plant/temp" is rejected now`,
+		"uplink.kafka.topic=plnat.{stream}":         "the drain of mqtt/0 is ",
+		"mqtt.acl_file=deny mqtt.max_keep_alive=1h": `client "press", topic "plant/temp" is rejected now`,
 	} {
 		t.Run(change, func(t *testing.T) {
 			t.Parallel()
@@ -83,7 +85,8 @@ func TestRolloutChecksTheFlow(t *testing.T) {
 			change = strings.Replace(change, "=deny", "="+filepath.Join(g.dir, "deny"), 1)
 			done := make(chan int, 1)
 			go func() {
-				done <- execute(ctx, []string{"config", "set", change, brokers, "--config", filepath.Join(g.dir, "cistern.toml")}, stdio{strings.NewReader(""), &out, &out})
+				args := append([]string{"config", "set", brokers, "--config", filepath.Join(g.dir, "cistern.toml")}, strings.Fields(change)...)
+				done <- execute(ctx, args, stdio{strings.NewReader(""), &out, &out})
 			}()
 			await.True(t, func() bool { return len(done) > 0 || strings.Contains(out.String(), "waiting: "+want) }, "the reason %s", want)
 			cancel()
@@ -96,6 +99,44 @@ func TestRolloutChecksTheFlow(t *testing.T) {
 			}, "its audit record")
 		})
 	}
+}
+
+// An ACL may be meant to stop the only device. It applies without a restart, and is not rolled back.
+func TestRolloutKeepsARevocation(t *testing.T) {
+	t.Parallel()
+	g, _ := startFlowing(t, "mqtt")
+	g.run("config set mqtt.acl_file=deny").wantStdout("revision 1 is in effect").wantNoStdout("reconnect")
+	g.awaitStatus(func(d *api.Document) bool { return d.MQTT.Rejected > 0 }, "denied messages")
+	if starts := strings.Count(g.log.String(), "cistern starts"); starts != 1 {
+		t.Errorf("the gateway has started %d times", starts)
+	}
+
+	g.run("user add press --generate")
+	g.write("deny", "user Press\ntopic deny plant/#\n")
+	g.run("config set mqtt.acl_file=deny").wantStdout(`Warning: deny:1: no user "Press" .* "press"`)
+}
+
+// An earlier version may have accepted an ACL that is now invalid. If that is in the site config, the gateway has to run, or
+// it could not be corrected.
+func TestInvalidACLInSiteConfigCanBeCorrected(t *testing.T) {
+	t.Parallel()
+	g := newGateway(t)
+	g.write("cistern.toml", "[[mqtt.listener]]\naddress = '127.0.0.1:0'\n")
+	g.write("acl", "topic a")
+	g.start()
+	g.run("config set mqtt.acl_file=acl")
+	g.stop()
+	var state configdata.State
+	stateFile := filepath.Join(g.dir, "cistern-data", "site-config.json")
+	await.NoError(t, atomicfile.ReadJSON(stateFile, &state))
+	state.Current.Files["acl"] = configdata.NewFile([]byte(`topic "a"`))
+	await.NoError(t, atomicfile.WriteJSON(stateFile, &state))
+
+	g.start()
+	g.awaitOutput("status", `(?s)LISTENER_DOWN.*quotes`)
+	g.write("acl", "topic b")
+	g.run("config set mqtt.acl_file=acl")
+	g.awaitStatus(func(d *api.Document) bool { return len(d.MQTT.Listeners) == 1 }, "the listener")
 }
 
 // A change that would keep one of the topics on site is rejected immediately, even though the others would still flow.

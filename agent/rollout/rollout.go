@@ -41,6 +41,7 @@ type Preview interface {
 	RecentTopics(context.Context) map[string]string
 	CheckNewTopics(ctx context.Context, next *config.Config) error
 	SideEffects(next *config.Config) []string
+	UnknownUsers(next *config.Config) []string
 }
 
 // Monitor tells how the gateways are doing. It is implemented by health.Reporter.

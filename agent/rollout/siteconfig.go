@@ -581,11 +581,15 @@ func (s *SiteConfig) validate(_ context.Context, d configdata.Document) (api.Val
 	if err != nil {
 		return api.Validation{}, err
 	}
-	next, err := s.dir.Validate(&d)
+	var unknown []string
+	next, err := s.dir.Inspect(&d, func(next *config.Config) { unknown = s.gateway.Preview.UnknownUsers(next) })
 	if err != nil {
 		return api.Validation{}, err
 	}
-	return api.Validation{SideEffects: s.gateway.Preview.SideEffects(&next)}, nil
+	if !slices.ContainsFunc(s.dir.Changes(&d, &next), config.IsAccessFile) { // they are no news
+		unknown = nil
+	}
+	return api.Validation{SideEffects: append(s.gateway.Preview.SideEffects(&next), unknown...)}, nil
 }
 
 // complete fills in the file contents that a request omitted.

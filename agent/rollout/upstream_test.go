@@ -278,3 +278,5 @@ func TestOldRequestAfterPromotion(t *testing.T) {
 	}
 	await.NoError(t, s.check(committed(1)))
 }
+
+func (*remoteSite) UnknownUsers(*config.Config) []string { return nil }

@@ -147,7 +147,7 @@ func (s *Servers) Reload(live *config.Config) {
 	s.reloadMu.Lock()
 	defer s.reloadMu.Unlock()
 	s.live = live
-	s.Access.SetACLs(&live.MQTT)
+	s.Access.SetACLs(live)
 	if server := s.MQTT(); server != nil {
 		s.applyLive(server)
 	}

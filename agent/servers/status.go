@@ -27,6 +27,9 @@ func (s *Servers) AddFacts(f *warn.Facts) {
 		f.OpenListeners = s.Access.OpenListeners()
 		f.SessionError = s.sessions.Problem()
 	}
+	if s.AdmitsClients() { // otherwise the users may be missing
+		f.IneffectiveRules = s.Access.IneffectiveRules()
+	}
 }
 
 // mqttStatus returns the status of the MQTT server.

@@ -82,6 +82,15 @@ func HasFile(data, path string) bool {
 	return path != "" && sys.SameFile(filepath.Join(data, filesDir), filepath.Dir(path))
 }
 
+// DisplayName returns the name of a file in a site config, also a proposed one, as the operator knows it. It returns
+// other paths unchanged.
+func DisplayName(data, path string) string {
+	if dir := filepath.Dir(path); dir == filepath.Join(data, filesDir) || dir == filepath.Join(data, candidateDir) {
+		return filepath.Base(path)
+	}
+	return path
+}
+
 // Pattern returns a shell pattern for all files of the site config.
 func (d *Dir) Pattern() string { return d.path(filesDir) + "*" }
 
@@ -373,11 +382,18 @@ func writeDocument(d *configdata.Document, dir, reference string) error {
 func (d *Dir) Validate(doc *configdata.Document) (config.Config, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.validateLocked(doc)
+	return d.validateLocked(doc, nil)
 }
 
-// validateLocked implements Validate. A nil doc means no site config.
-func (d *Dir) validateLocked(doc *configdata.Document) (next config.Config, err error) {
+// Inspect is like Validate, and calls look with a valid configuration while the files that it names exist.
+func (d *Dir) Inspect(doc *configdata.Document, look func(*config.Config)) (config.Config, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.validateLocked(doc, look)
+}
+
+// validateLocked implements Inspect. A nil doc means no site config, and look may be nil.
+func (d *Dir) validateLocked(doc *configdata.Document, look func(*config.Config)) (next config.Config, err error) {
 	defer os.RemoveAll(d.path(candidateDir))
 	path := ""
 	if doc != nil {
@@ -391,6 +407,9 @@ func (d *Dir) validateLocked(doc *configdata.Document) (next config.Config, err 
 			err = fault.Invalid.Errorf("%s", strings.ReplaceAll(err.Error(), d.path(candidateDir)+string(filepath.Separator), ""))
 		}
 	}
+	if err == nil && look != nil {
+		look(&next)
+	}
 	next.MoveFiles(d.path(candidateDir), d.path(filesDir))
 	return next, err
 }
@@ -400,7 +419,7 @@ func (d *Dir) validateLocked(doc *configdata.Document) (next config.Config, err 
 func (d *Dir) Begin(doc *configdata.Document, forceRestart bool) (needsRestart bool, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	next, err := d.validateLocked(doc)
+	next, err := d.validateLocked(doc, nil)
 	if err != nil {
 		return false, err
 	}
@@ -463,7 +482,7 @@ func (d *Dir) Reject(doc *configdata.Document, reason string) (needsRestart bool
 	if !wasRunning {
 		return false, d.save(s)
 	}
-	next, err := d.validateLocked(s.Current)
+	next, err := d.validateLocked(s.Current, nil)
 	s.Rejected.Restarts = err != nil || len(d.running.NeedsRestart(&next)) > 0
 	_ = d.save(s)
 	d.state = s // even if the disk is full: the next process rolls back the stored rollout

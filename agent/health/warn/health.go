@@ -35,6 +35,7 @@ type Facts struct {
 	Refusal          string   // why the gateway can't run the site config, and admits no clients
 	OpenListeners    []string // addresses that anyone on the network can use
 	ConfigFaults     []string // in the local config and the environment
+	IneffectiveRules []string // sections of an ACL that match no user
 	NeedsRestart     []string // options that a reload could not apply
 
 	WebUIError, ReportError, SessionError, RetainedError string

@@ -88,6 +88,9 @@ func (c *check) checkConfig() {
 	for _, fault := range c.ConfigFaults {
 		c.raise(api.ConfigInvalid, "The local config has a problem: %s.", fault)
 	}
+	for _, section := range c.IneffectiveRules {
+		c.raise(api.ConfigInvalid, "The ACL has a mistake at %s.", section)
+	}
 	c.when(len(c.OpenListeners) > 0, api.AnonymousListener, "No password is needed at %s.", human.Names(c.OpenListeners))
 	c.when(c.WebUIError != "", api.SetupAdvice, "The web UI is off because %s. Set http in [status] to another address, and restart the gateway.", c.WebUIError)
 	c.when(len(c.NeedsRestart) > 0, api.SetupAdvice, "The reload did not apply %s. Restart the gateway for that; its devices will reconnect.", human.Names(c.NeedsRestart))

@@ -1,13 +1,15 @@
 // Package acl decides which topics each client may use. The rules are read from a [File] in the format of
 // Mosquitto's acl_file:
 //
-//	topic read $SYS/#          # clients without a user name
+//	# Clients without a user name.
+//	topic read $SYS/#
 //
 //	user press-7
 //	topic readwrite press/7/#
 //	topic deny press/7/lock
 //
-//	pattern write status/%c    # all clients; %c is the client ID, %u the user name
+//	# All clients; %c is the client ID, %u the user name.
+//	pattern write status/%c
 //
 // Precedence is the same as in Mosquitto. A deny rule for the client's user always blocks the topic, whereas
 // a deny pattern only overrides other patterns. A topic that no rule allows is denied.
@@ -17,6 +19,7 @@
 //
 // The file is reloaded when it changes, and the new rules apply to all connections immediately.
 //
+// Unlike in Mosquitto, a line is also invalid if it can't mean what it seems to, such as one with a comment behind it.
 // A file with an invalid line grants nothing, because one such line can change the meaning of all the others.
 // After a misspelled "User admin", for example, the admin's rules would be assigned to the previous user.
 // Instead, the last valid rules stay in effect, further restricted by the deny rules of the invalid file, and

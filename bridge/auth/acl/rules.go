@@ -33,8 +33,9 @@ type rule struct {
 
 // rules is the parsed contents of an ACL file. It is immutable.
 type rules struct {
-	users    map[string][]rule // the key "" is for clients without a user name
-	patterns []rule
+	users     map[string][]rule // the key "" is for clients without a user name
+	patterns  []rule
+	userLines map[string]int // the first line of each user's section
 	// unrestricted is nil unless there is no file. Then it is shared by all clients whose user has no topics.
 	unrestricted *clientRules
 }
@@ -66,13 +67,13 @@ func (r *rules) withDenies(other *rules) *rules {
 	return merged
 }
 
-// whitespace are the characters that separate words. As in Mosquitto, other Unicode whitespace is part of a name
-// or topic.
+// whitespace are the characters that separate words. Other Unicode whitespace is a mistake: see findBadCharacter.
 const whitespace = " \t\r\n\v\f"
 
 // parser reads a file line by line.
 type parser struct {
 	rules
+	line    int
 	user    string
 	skipped bool // an invalid line may have been meant as a user line, so the rules below it belong to no user
 }
@@ -80,18 +81,13 @@ type parser struct {
 // parse parses an ACL file. The error identifies the first invalid line. If there is an error, only the deny
 // rules of the result may be used.
 func parse(path string, text []byte) (*rules, error) {
-	p := parser{rules: rules{users: map[string][]rule{}}}
+	p := parser{rules: rules{users: map[string][]rule{}, userLines: map[string]int{}}}
 	var first error
-	n := 0
 	invalid := 0
 	for line := range strings.Lines(string(text)) {
-		n++
-		line = strings.Trim(line, whitespace)
-		if line == "" || line[0] == '#' {
-			continue
-		}
-		if err := p.add(line); err != nil {
-			first = cmp.Or(first, fmt.Errorf("%s:%d: %w", path, n, err))
+		p.line++
+		if err := p.add(strings.Trim(line, whitespace)); err != nil {
+			first = cmp.Or(first, fmt.Errorf("%s:%d: %w", path, p.line, err))
 			invalid++
 		}
 	}
@@ -103,56 +99,83 @@ func parse(path string, text []byte) (*rules, error) {
 
 func (p *parser) add(line string) error {
 	word, rest := cutWord(line)
-	switch word {
-	case "user":
-		p.user = rest
-		p.skipped = rest == ""
-		if p.skipped {
-			return errors.New("the user name is missing")
-		}
+	switch {
+	case strings.Contains(line, "\r"): // a comment would hide the lines behind it
+		p.skipped = true
+		return errors.New("the line " + crCause)
+	case line == "" || line[0] == '#':
 		return nil
-	case "topic", "pattern":
-		r, err := parseRule(rest)
-		switch {
-		case r.filter == "":
-		case word == "pattern":
+	case word == "user":
+		return p.beginSection(rest)
+	case word == "pattern":
+		r, err := parseRule(rest, filterMistakes)
+		if r.filter != "" {
 			p.patterns = append(p.patterns, r)
-		case !p.skipped:
+		}
+		return err
+	case word == "topic":
+		r, err := parseTopic(rest)
+		if r.filter != "" && !p.skipped {
 			p.users[p.user] = append(p.users[p.user], r)
 		}
 		return err
 	}
 	p.skipped = true
+	if m := findBadCharacter(word); m != nil {
+		return m.errorIn("line", line)
+	}
 	return fmt.Errorf("%.40q: a line must start with user, topic or pattern, in lowercase", word)
 }
+
+// beginSection handles a user line. After a mistake in the name, the deny rules below it go to the user that was probably meant.
+func (p *parser) beginSection(name string) (err error) {
+	if name == "" {
+		err = errors.New("the user name is missing")
+	} else if m := findMistake(name, userMistakes); m != nil {
+		err = m.errorIn("user name", name)
+		name = intendedUser(name)
+	}
+	p.user = name
+	p.skipped = name == ""
+	p.userLines[name] = cmp.Or(p.userLines[name], p.line)
+	return err
+}
+
+// parseTopic is parseRule for the rest of a line after "topic".
+func parseTopic(text string) (rule, error) { return parseRule(text, filterMistakes, topicMistakes) }
 
 // parseRule parses the rest of a line after "topic" or "pattern". For an invalid line it returns an error and
 // no rule. The exception is a deny rule with an invalid topic, for which it returns a broader deny rule along
 // with the error. Dropping that rule would give the client access that the operator meant to deny.
-func parseRule(text string) (r rule, err error) {
+func parseRule(text string, mistakes ...[]mistakePattern) (r rule, err error) {
 	word, filter := cutWord(text)
 	switch a, known := accessKeywords[word]; {
 	case word == "":
 		return r, errors.New("the topic is missing")
-	case filter == "": // the access keyword is optional
-		r = rule{read | write, word}
+	case known && filter == "":
+		return r, fmt.Errorf("the topic is missing after %s: for all topics, write %[1]s #", word)
 	case known:
 		r = rule{a, filter}
+	case filter == "" || findMistake(text, mistakes...) != nil: // the access keyword is optional
+		r = rule{read | write, text}
 	default:
 		return r, fmt.Errorf("%.40q: expected read, write, readwrite or deny; a topic with spaces must be preceded by one of them", word)
 	}
-	if packet.ValidFilter(r.filter) {
-		return r, nil
+	if m := findMistake(r.filter, mistakes...); m != nil {
+		err = m.errorIn("topic", r.filter)
+	} else if !packet.ValidFilter(r.filter) {
+		err = fmt.Errorf("%.100q is not a valid topic filter: + matches one level and # all remaining levels, and each must be a whole level; a comment must be on its own line", r.filter)
 	}
-	err = fmt.Errorf("%.100q is not a valid topic filter: + matches one level and # all remaining levels, and each must be a whole level; a comment must be on its own line", r.filter)
-	if r.access != deny {
+	switch {
+	case err == nil:
+		return r, nil
+	case r.access != deny:
 		return rule{}, err
 	}
-	r.filter = validPrefix(r.filter)
-	return r, err
+	return rule{deny, intendedDeny(r.filter, mistakes...)}, err
 }
 
-// validPrefix returns a filter that matches every topic starting with the valid leading levels of an invalid
+// validPrefix returns a filter that matches every topic starting with the valid leading levels of a
 // filter.
 func validPrefix(filter string) string {
 	levels := strings.Split(filter, "/")
@@ -161,6 +184,9 @@ func validPrefix(filter string) string {
 			levels[i] = "#"
 			return strings.Join(levels[:i+1], "/")
 		}
+	}
+	if packet.ValidFilter(filter) {
+		return filter
 	}
 	return "#"
 }

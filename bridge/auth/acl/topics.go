@@ -19,7 +19,7 @@ type Users interface {
 
 // CheckTopic returns an error unless text is a valid rule without the word "topic", such as "plant/#" or "read weather/#".
 func CheckTopic(text string) error {
-	_, err := parseRule(text)
+	_, err := parseTopic(text)
 	return err
 }
 
@@ -36,7 +36,7 @@ func parseTopics(text []string) *ownTopics {
 	}
 	t := &ownTopics{text: text}
 	for _, topic := range text {
-		if r, _ := parseRule(topic); r.filter != "" { // of an invalid rule, at most a deny remains
+		if r, _ := parseTopic(topic); r.filter != "" { // of an invalid rule, at most a deny remains
 			t.rules = append(t.rules, r)
 		}
 	}
