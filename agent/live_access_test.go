@@ -97,7 +97,7 @@ func TestWiderACLReachesIdleDevice(t *testing.T) {
 	app.Publish("cmnd/plug/POWER", 1, false, "new").Wait()
 	expect("new")
 	await.True(t, func() bool { return len(a.Status().MQTT.Problems) == 0 }, "the end of the problem")
-	socket.Close()
+	await.NoError(t, socket.(*net.TCPConn).CloseWrite())
 	expect("will")
 }
 

@@ -18,7 +18,7 @@ func TestUnknownUsers(t *testing.T) {
 	hash, err := users.Hash("secret", true)
 	await.NoError(t, err)
 	passwords, rules := filepath.Join(dir, "users"), filepath.Join(dir, "acl")
-	await.NoError(t, os.WriteFile(passwords, []byte("press:"+hash+"\n#zigbee2mqtt\n"), 0o600))
+	await.NoError(t, os.WriteFile(passwords, []byte("press:"+hash+"\n#removed:zigbee2mqtt\n"), 0o600))
 	const (
 		unknown  = `acl:2: no user "pres" is known`
 		misspelt = `you probably mean "press"`

@@ -118,3 +118,22 @@ func TestReconnectForSessionPublishesNoWill(t *testing.T) {
 		}
 	})
 }
+
+// Nor has one that has to resend a message which could not be kept, and which the ACL allows now.
+func TestReconnectForResendPublishesNoWill(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		keeper, access := &fakeKeeper{}, &correctedACL{}
+		keeper.full.Store("plug", true)
+		g := autoCommit(startPlant(t, access.use, func(c *setup) { c.Keeper = keeper }))
+		will := withWill("plant/gone", "Offline", 0, false)
+		c, _ := g.resume(packet.V311, "plug", asUser("adam"), will)
+		c.publish("plant/secret", 1, 1)
+		synctest.Wait()
+		access.correct()
+		c.expectClosed()
+		synctest.Wait()
+		g.resume(packet.V311, "plug", asUser("adam"), will)
+		synctest.Sleep(session.ReconnectGrace)
+		g.expectValues(metadata.DefaultStream)
+	})
+}

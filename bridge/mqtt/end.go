@@ -307,7 +307,8 @@ func (c *conn) settleUnsettled(u *unsettledConn) {
 // connection ended.
 func (c *conn) closeSession(err error) {
 	stopped := errors.Is(err, errStopping) || c.reason == packet.ServerShuttingDown // Server.endAll may precede c's turn
-	isToldToReconnect := c.reason == packet.ServerBusy && (c.withdrawn.Load() || c.detail == needsSessionReason)
+	isWithdrawn := c.withdrawn.Load() && c.reason == packet.ServerBusy
+	isToldToReconnect := isWithdrawn || c.detail == resendReason || c.detail == needsSessionReason
 	end := session.End{Expiry: c.expiry, Will: !errors.Is(err, errDisconnect) && !c.revoked.Load(), Stopped: stopped || isToldToReconnect, TakenOver: c.successor.Load() != nil}
 	end.ACL = new(c.listener.aclName())
 	c.forgetDenied(func(string) bool { return true })

@@ -285,6 +285,7 @@ func TestPublishAllocatesNothing(t *testing.T) {
 	g := start(t, func(c *setup) { c.Appender = &intervalAppender{}; c.SiteName = "north" })
 	c := newConn(g.Server, g.dial(packet.V5).nc, anonymousListener)
 	c.version, c.client, c.router = packet.V5, "dev", g.config.Routes.Router()
+	c.loadPermissions()
 	c.addToRoster(0, false)
 	p := packet.Publish{Topic: []byte("plant/line3/temp"), QoS: 1, PacketID: 1, Payload: make([]byte, 256)}
 	p.Properties.SetField(packet.ContentType, []byte("application/json"))
