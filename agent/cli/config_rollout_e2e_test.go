@@ -105,6 +105,7 @@ func TestRolloutChecksTheFlow(t *testing.T) {
 func TestRolloutKeepsARevocation(t *testing.T) {
 	t.Parallel()
 	g, _ := startFlowing(t, "mqtt")
+	g.run("operator")
 	g.run("config set mqtt.acl_file=deny").wantStdout("revision 1 is in effect").wantNoStdout("reconnect")
 	g.awaitStatus(func(d *api.Document) bool { return d.MQTT.Rejected > 0 }, "denied messages")
 	if starts := strings.Count(g.log.String(), "cistern starts"); starts != 1 {
@@ -123,6 +124,7 @@ func TestInvalidACLInSiteConfigCanBeCorrected(t *testing.T) {
 	g := newGateway(t)
 	g.write("cistern.toml", "[[mqtt.listener]]\naddress = '127.0.0.1:0'\n")
 	g.write("acl", "topic a")
+	g.run("operator")
 	g.start()
 	g.run("config set mqtt.acl_file=acl")
 	g.stop()

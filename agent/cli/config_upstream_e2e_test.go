@@ -55,7 +55,7 @@ func TestConfigViaUpstreamIsCommitted(t *testing.T) {
 	g := startRemoteSite(t)
 	g.stop()
 	g.write("rules", "topic readwrite a/#\n")
-	g.try(setViaUpstream + "mqtt.acl_file=rules --wait 1ms").wantExit(exitPending).
+	g.try(setViaUpstream + "mqtt.acl_file=rules mqtt.max_keep_alive=1h --wait 1ms").wantExit(exitPending).
 		wantStdout(`(?s)\ADevices will be disconnected.*\.\nrevision \d+ was sent to Kafka\n\z`).wantStderr(`\Acistern: plant-7 has not responded yet\nhint: the site fetches`)
 	g.run(setViaUpstream + "log.level=debug --wait 0").
 		wantStdout("\\Arevision \\d+ was sent to Kafka\n`cistern fleet --site plant-7` shows the result\n\\z").wantStderr(`\A\z`)
