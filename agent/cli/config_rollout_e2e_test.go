@@ -108,6 +108,9 @@ func TestRolloutKeepsARevocation(t *testing.T) {
 	g.run("operator")
 	g.run("config set mqtt.acl_file=deny").wantStdout("revision 1 is in effect").wantNoStdout("reconnect")
 	g.awaitStatus(func(d *api.Document) bool { return d.MQTT.Rejected > 0 }, "denied messages")
+	g.run("config unset mqtt.acl_file").wantNoStdout("reconnect")
+	stored := g.awaitStatus(func(d *api.Document) bool { return !d.SiteConfig.RollingOut }, "the commit").Uplink.Records
+	g.awaitStatus(func(d *api.Document) bool { return d.Uplink.Records > stored }, "records to be drained again")
 	if starts := strings.Count(g.log.String(), "cistern starts"); starts != 1 {
 		t.Errorf("the gateway has started %d times", starts)
 	}
