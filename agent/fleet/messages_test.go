@@ -360,6 +360,9 @@ var examples = []struct {
 	}},
 	{"a shared ID", standalone, rejects(problem.ClientIDShared, "devices at 10.0.0.5 and 10.0.0.9 use it")},
 	{"a bridge loops", standalone, rejects(problem.BridgeLoop, "its messages would loop")},
+	{"an unknown user in the ACL", standalone, func(s state) {
+		s.IneffectiveRules = []string{`acl:4: no user "Press" is known, so these rules have no effect: letter case matters, so you probably mean "press"`}
+	}},
 	{"a broken ACL", standalone, rejects(problem.FileInvalid, "acl:3: unknown keyword")},
 	{"an old certificate", standalone, rejects(problem.CertificateExpiring, "the certificate of the listener :8883 is valid until 2000-01-09")},
 	{"an expired certificate", onlyG1, rejects(problem.CertificateUnusable, "the certificate of the listener :8883 was valid until 1999-12-24")},

@@ -109,6 +109,8 @@ components:
             type: string
           nullable: true
           type: array
+        broker:
+          $ref: '#/components/schemas/Broker'
         certificate:
           description: addresses of listeners that accept client certificates
           items:
@@ -134,6 +136,7 @@ components:
         - anonymous
         - certificate
         - on_network
+        - broker
         - acl_file
         - is_site_acl
         - acl_problem
@@ -331,6 +334,25 @@ components:
         - name
         - url
         - connected
+      type: object
+    Broker:
+      description: Broker says where devices on the network connect with a password. Its fields are "" if there is no such listener.
+      properties:
+        host:
+          description: the site's name if it has one, which outlasts a gateway
+          type: string
+        plain_port:
+          type: string
+        tls_port:
+          type: string
+        virtual_ip:
+          description: for devices that can't look `host` up
+          type: string
+      required:
+        - host
+        - virtual_ip
+        - tls_port
+        - plain_port
       type: object
     ClockReading:
       description: ClockReading is the response of GetClock.
@@ -1016,6 +1038,9 @@ components:
             type: string
           type: array
         site:
+          type: string
+        site_key:
+          description: see Report.SiteKey
           type: string
         started:
           format: date-time
@@ -1971,6 +1996,9 @@ components:
           format: int64
           type: integer
         site:
+          type: string
+        site_key:
+          description: the start of its fingerprint, which tells sites with one name apart; "" if standalone
           type: string
         site_only:
           description: streams that are never sent upstream; at most `32`
@@ -3343,6 +3371,7 @@ components:
         last_known:
           $ref: '#/components/schemas/fleet.LastKnown'
         name:
+          description: NAME@MARK if another site has the same name
           type: string
         offline_since:
           description: arrival of the last report; zero if any gateway is alive
@@ -3356,6 +3385,9 @@ components:
           allOf:
             - $ref: '#/components/schemas/Rates'
           description: of live gateways
+        shared_name:
+          description: in that case, the name that their records have
+          type: string
         streams:
           description: sorted by name
           items:
@@ -4932,6 +4964,11 @@ components:
         row:
           description: the value in the table, including its signature
           type: string
+        topics:
+          description: the user's own, see users.WithTopics
+          items:
+            type: string
+          type: array
       required:
         - name
       type: object
@@ -4944,6 +4981,9 @@ components:
         site:
           description: the site name, which signatures cover
           type: string
+        stores_topics:
+          description: false for 0.10.0, which rejects a user with topics
+          type: boolean
         users:
           description: sorted by name
           items:
@@ -4953,6 +4993,7 @@ components:
       required:
         - site
         - needs_signature
+        - stores_topics
         - users
       type: object
 paths:
