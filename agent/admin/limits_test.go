@@ -49,7 +49,7 @@ func TestTailsAreShared(t *testing.T) {
 		{"a b c d", "e", http.StatusServiceUnavailable, -1},
 	} {
 		t.Run(test.running+" then "+test.next, func(t *testing.T) {
-			s, _ := start(t, example(), func(s *Server) { s.Web.ACLs = openACLs(t, cardACL+"user anna\ntopic readwrite #") })
+			s, _ := start(t, example(), func(s *Server) { s.Web.ACLs = openACLs(t, openWriteACL+"user anna\ntopic readwrite #") })
 			open := serveHandler(t, s.handler(authenticated))
 			var tails []*http.Response
 			for user := range strings.FieldsSeq(test.running) {

@@ -12,8 +12,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// cardACL lets devices publish anywhere and read their own topics, and the user admin do everything.
-const cardACL = "pattern write #\npattern read %u/#\nuser admin\ntopic readwrite #\n"
+// openWriteACL lets devices publish anywhere and read their own topics, and the user admin do everything.
+const openWriteACL = "pattern write #\npattern read %u/#\nuser admin\ntopic readwrite #\n"
 
 func fixedACLs(files ...*acl.File) func() []*acl.File { return func() []*acl.File { return files } }
 
@@ -44,15 +44,15 @@ func TestActionsOnTheNetworkNeedAGrant(t *testing.T) {
 		onLoopback, onNetwork bool
 	}{
 		{"device", nil, true, false},
-		{"device", []string{cardACL}, false, false},
-		{"device", []string{cardACL + "pattern read #"}, true, false},
-		{"device", []string{cardACL + "user device\ntopic read #"}, true, false},
+		{"device", []string{openWriteACL}, false, false},
+		{"device", []string{openWriteACL + "pattern read #"}, true, false},
+		{"device", []string{openWriteACL + "user device\ntopic read #"}, true, false},
 		{"device", []string{"pattern readwrite #"}, true, false},
 		{"device", []string{"topic readwrite #"}, false, false},
-		{"admin", []string{cardACL}, true, true},
+		{"admin", []string{openWriteACL}, true, true},
 		{"admin", []string{"user admin\ntopic read #\ntopic write #"}, true, true},
-		{"admin", []string{"pattern read a", cardACL}, true, true},
-		{"admin", []string{cardACL + "topic deny a"}, false, false},
+		{"admin", []string{"pattern read a", openWriteACL}, true, true},
+		{"admin", []string{openWriteACL + "topic deny a"}, false, false},
 	} {
 		for address, want := range map[string]bool{
 			"127.0.0.1:7612": test.onLoopback, "[::1]:7612": test.onLoopback,

@@ -44,7 +44,7 @@ type AuthInfo struct {
 
 // Broker says where devices on the network connect with a password. Its fields are "" if there is no such listener.
 type Broker struct {
-	Host      string `json:"host"`       // the site's name if it has one, which outlasts a gateway
+	Host      string `json:"host"`       // the site's host name if it has one, which outlasts a gateway
 	VIP       string `json:"virtual_ip"` // for devices that can't look Host up
 	TLSPort   string `json:"tls_port"`
 	PlainPort string `json:"plain_port"`

@@ -270,7 +270,7 @@ var Definitions = []Definition{
 		"Fix the reported cause, on the device or in the listener's config: see docs/troubleshooting.md.", ""},
 		Area: AreaDevices, Private: true, One: "%s is rejected"},
 	{Warning: Warning{RequestsRejected, Warn, "messages or subscriptions are denied",
-		"Correct the device, the ACL or the route.", ""},
+		"Correct the device, the ACL or the route, or give its user the topic: see docs/guides/devices.md.", ""},
 		Area: AreaDevices, Private: true},
 	{Warning: Warning{QuotaExceeded, Warn, "devices have reached a limit",
 		"See docs/reference/limits.md for each limit, and what to do about it.", ""},

@@ -100,7 +100,7 @@ func newSiteInit() *cobra.Command {
 			return f.print(c)
 		},
 	}
-	c.Flags().StringVar(&f.Name, "site", "", "the site's `NAME`")
+	c.Flags().StringVar(&f.Name, "site", "", "the site's `NAME`; by default, a unique one")
 	c.Flags().IntVar(&f.Gateways, "gateways", config.Default().Site.BootstrapExpect, "the `NUMBER` of gateways")
 	f.KeyFile = setup.KeyFile
 	globalString(c, "key-file", &f.KeyFile)

@@ -2,12 +2,15 @@ package cli
 
 import (
 	"errors"
+	"io"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"cistern/bridge/auth/acl"
 	"cistern/bridge/auth/users"
+	"cistern/gossip/base/human"
 )
 
 const userAddHelp = `Add gives a device or an application a user of its own, and prints what to enter
@@ -32,7 +35,8 @@ one. --topic '' removes them.
 
 --list adds many devices, and prints their passwords as CSV. The file has one
 name per line, or is CSV with the column "name" and any number of columns
-"topic". Devices that exist keep their passwords.
+"topic". Devices that exist keep their passwords, and removed ones stay removed.
+The output has only the new passwords, so write each run to a file of its own.
 `
 
 // userAdd holds the flags of user add.
@@ -95,11 +99,17 @@ func (a *userAdd) addOne(c *cobra.Command, name string) error {
 	if err != nil {
 		return err
 	}
-	topics, exists := target.find(name)
+	before := target.find(name)
+	if !before.exists {
+		if err := checkIsolation(c, target, name); err != nil {
+			return err
+		}
+	}
+	topics := slices.Clone(before.topics)
 	if a.setsTopics {
 		topics = a.topics
 	}
-	mayKeepPassword := exists && a.setsTopics
+	mayKeepPassword := before.exists && a.setsTopics
 	password, err := a.newPassword(c, mayKeepPassword)
 	if err != nil {
 		return err
@@ -118,14 +128,41 @@ func (a *userAdd) addOne(c *cobra.Command, name string) error {
 			return err
 		}
 	}
-	if password == "" {
-		writeLine(notes, "%s has new topics, and keeps its password", name)
-	} else {
-		writeLine(notes, "%s can connect with this password", name)
-	}
+	printChange(notes, name, before, password != "", topics)
 	printSettings(notes, name, target.describe(c.Context(), name), target.cardFile())
 	target.printNotes(notes, name)
 	return nil
+}
+
+// printChange says what has happened to a user, since a device may depend on what it had before.
+func printChange(w io.Writer, name string, before knownUser, hasNewPassword bool, topics []string) {
+	switch {
+	case !hasNewPassword:
+		writeLine(w, "%s has new topics, and keeps its password", name)
+	case before.exists:
+		writeLine(w, "%s existed already. It can connect with this password, and no longer with the previous one.", name)
+	default:
+		writeLine(w, "%s can connect with this password", name)
+	}
+	lost := slices.DeleteFunc(before.topics, func(topic string) bool { return slices.Contains(topics, topic) })
+	if len(lost) > 0 {
+		writeLine(w, "It no longer has the topics %s.", human.Printable(strings.Join(lost, ", ")))
+	}
+}
+
+// sharedLevels are the first levels of topics that the default ACL gives to many devices. The user homeassistant is
+// meant to have those with its name.
+var sharedLevels = []string{"cmnd", "stat", "tele", "tasmota", "shellies", "esphome"}
+
+// checkIsolation returns an error if the default ACL would give a new user the topics of other devices.
+func checkIsolation(c *cobra.Command, target userTarget, name string) error {
+	if !slices.Contains(sharedLevels, name) && !strings.ContainsAny(name, "/+#") {
+		return nil
+	}
+	if info := target.describe(c.Context(), "name"); info == nil || !slices.Contains(info.Rules, "readwrite cmnd/name/#") {
+		return nil // the operator has written the ACL
+	}
+	return usageError("choose a name such as plug-1, without /, + or #; nothing was changed", "a device gets the topics with its name, and those of %q are not its own", name)
 }
 
 // newPassword returns the user's new password, or "" to keep the current one.

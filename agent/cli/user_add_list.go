@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"encoding/csv"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/admin/useradmin/cardusers"
 	"cistern/agent/admin/useradmin/devicelist"
 	"cistern/agent/api"
 	"cistern/bridge/auth/users"
@@ -15,8 +17,8 @@ import (
 	"cistern/gossip/base/textfile"
 )
 
-// addList adds the devices of a list. Those that exist keep their passwords, since people extend a list and run the
-// command again.
+// addList adds the devices of a list. Those that exist keep their passwords, and removed ones stay so, since people
+// extend a list and run the command again.
 func (a *userAdd) addList(c *cobra.Command) error {
 	list, err := a.readList()
 	if err != nil {
@@ -28,14 +30,22 @@ func (a *userAdd) addList(c *cobra.Command) error {
 	}
 	hashes := map[string]string{}
 	var passwords [][]string
-	var changed []devicelist.Device
+	changed := map[string][]string{} // the new topics of existing devices
+	var removed []string
 	for _, d := range list.Devices {
-		topics, exists := target.find(d.Name)
-		if exists && list.HasTopics && !slices.Equal(topics, d.Topics) {
-			changed = append(changed, d)
-		}
-		if exists {
+		before := target.find(d.Name)
+		if before.removed && d.Name != cardusers.ReservedUser {
+			removed = append(removed, d.Name)
 			continue
+		}
+		if before.exists && list.HasTopics && !slices.Equal(before.topics, d.Topics) {
+			changed[d.Name] = d.Topics
+		}
+		if before.exists {
+			continue
+		}
+		if err := checkIsolation(c, target, d.Name); err != nil {
+			return err
 		}
 		password := users.RandomPassword()
 		hash, err := users.Hash(password, true)
@@ -57,8 +67,15 @@ func (a *userAdd) addList(c *cobra.Command) error {
 		return fmt.Errorf("%w; keep the passwords above for any device that the next run omits", err)
 	}
 	notes := c.ErrOrStderr()
-	writeLine(notes, "%s added. %d existed already and kept their passwords; %d of these got other topics.",
-		human.Plural(len(passwords), "device"), len(list.Devices)-len(passwords), len(changed))
+	writeLine(notes, "%s added. %d existed already, and kept their passwords.", human.Plural(len(passwords), "device"), len(list.Devices)-len(passwords)-len(removed))
+	listNames := func(title string, names []string) {
+		if len(names) > 0 {
+			writeLine(notes, "%s: %s.", title, human.Printable(human.Names(names)))
+		}
+	}
+	listNames("These got other topics", slices.Sorted(maps.Keys(changed)))
+	listNames("These were removed, and stay so until you add them one by one", removed)
+	listNames("These columns were ignored", list.Ignored)
 	target.printNotes(notes, "")
 	return nil
 }
@@ -85,13 +102,13 @@ func (a *userAdd) readList() (*devicelist.List, error) {
 }
 
 // addTopicChanges adds the hashes of existing users to hashes, with new topics.
-func addTopicChanges(c *cobra.Command, target userTarget, hashes map[string]string, changed []devicelist.Device) error {
+func addTopicChanges(c *cobra.Command, target userTarget, hashes map[string]string, changed map[string][]string) error {
 	if len(changed) == 0 {
 		return nil // reading the hashes is audited
 	}
 	current, err := target.hashes(c.Context())
-	for _, d := range changed {
-		hashes[d.Name] = users.WithTopics(current[d.Name], d.Topics)
+	for name, topics := range changed {
+		hashes[name] = users.WithTopics(current[name], topics)
 	}
 	return err
 }

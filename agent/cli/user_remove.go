@@ -36,7 +36,15 @@ func removeUser(c *cobra.Command, flags *userFlags, name string) error {
 		if _, err := openPasswordFile(flags.file); err != nil {
 			return err // users.Edit would create an empty file
 		}
-		return users.Edit(flags.file, func(f *users.File) error { return f.Remove(name) })
+		target, err := openFileTarget(flags.file)
+		if err != nil {
+			return err
+		}
+		if err := users.Edit(flags.file, func(f *users.File) error { return f.Remove(name) }); err != nil {
+			return err
+		}
+		target.printNotes(c.ErrOrStderr(), name)
+		return nil
 	}
 	store, err := flags.open(c.Context(), false)
 	if err != nil {

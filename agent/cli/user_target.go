@@ -20,8 +20,7 @@ import (
 
 // userTarget is where `user add` writes: a running gateway, or a password file.
 type userTarget interface {
-	// find returns a user's own topics, and whether it can log in.
-	find(name string) (topics []string, exists bool)
+	find(name string) knownUser
 	// hashes returns the password hashes of all users, by name.
 	hashes(context.Context) (map[string]string, error)
 	put(ctx context.Context, hashes map[string]string) error
@@ -31,6 +30,13 @@ type userTarget interface {
 	cardFile() string
 	// printNotes says what is left to do after a change to the named user, or to several if name is "".
 	printNotes(w io.Writer, name string)
+}
+
+// knownUser is what a userTarget knows about a name.
+type knownUser struct {
+	exists  bool // it can log in
+	removed bool
+	topics  []string
 }
 
 func (f *userFlags) target(c *cobra.Command) (userTarget, error) {
@@ -52,12 +58,12 @@ type storeTarget struct {
 	store *useradmin.Store
 }
 
-func (t *storeTarget) find(name string) (topics []string, exists bool) {
+func (t *storeTarget) find(name string) knownUser {
 	e := t.store.Find(name)
-	if e.Name == "" || e.Removed || e.Ignored {
-		return nil, false
+	if e.Name == "" || e.Ignored {
+		return knownUser{}
 	}
-	return e.Topics, true
+	return knownUser{exists: !e.Removed, removed: e.Removed, topics: e.Topics}
 }
 
 func (t *storeTarget) hashes(ctx context.Context) (map[string]string, error) {
@@ -77,7 +83,12 @@ func (t *storeTarget) describe(ctx context.Context, name string) *api.AuthInfo {
 	return info
 }
 
-func (t *storeTarget) cardFile() string { return cardusers.Find(t.store.Site) }
+func (t *storeTarget) cardFile() string {
+	if t.store.RecordErr != nil { // it may be that of another site
+		return ""
+	}
+	return cardusers.Find(t.store.Site)
+}
 
 func (t *storeTarget) printNotes(w io.Writer, name string) { noteFiles(w, t.store, name) }
 
@@ -99,9 +110,9 @@ func openFileTarget(path string) (*fileTarget, error) {
 	return t, nil
 }
 
-func (t *fileTarget) find(name string) (topics []string, exists bool) {
+func (t *fileTarget) find(name string) knownUser {
 	hash := t.file.Get(name)
-	return users.TopicsOf(hash), hash != "" && hash != userlist.Removed
+	return knownUser{exists: users.IsPassword(hash), removed: hash == userlist.Removed, topics: users.TopicsOf(hash)}
 }
 
 func (t *fileTarget) hashes(context.Context) (map[string]string, error) { return t.file.Hashes(), nil }
@@ -118,9 +129,8 @@ func (t *fileTarget) describe(_ context.Context, name string) *api.AuthInfo {
 		return nil
 	}
 	info := &api.AuthInfo{OnNetwork: true, Broker: access.BrokerOf(t.config), ACLFile: t.config.MQTT.ACLFile}
-	topics, _ := t.find(name)
 	rules := acl.Open(info.ACLFile)
-	info.Rules, info.HasOwnRules = rules.RulesWith(name, topics)
+	info.Rules, info.HasOwnRules = rules.RulesWith(name, t.find(name).topics)
 	if err := rules.Problem(); err != nil {
 		info.ACLProblem = err.Error()
 	}

@@ -125,7 +125,7 @@ func TestSitesWithOneName(t *testing.T) {
 }
 
 // The report that a gateway has sent before it joined a site is no second site.
-func TestJoinedGatewayIsNoNamesake(t *testing.T) {
+func TestJoinedGatewayIsNoSecondSite(t *testing.T) {
 	var f Fleet
 	before, after := report("default", "pi", 0), report("default", "pi", 0)
 	before.ID, before.NextSeconds = "01", 0

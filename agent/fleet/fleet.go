@@ -362,9 +362,9 @@ func isOversized(l *status.Ledger) bool {
 // same clock as the arrival times. more lists additional problems that are not in the reports.
 func (f *Fleet) View(now time.Time, site string, more ...Problem) View {
 	site = cmp.Or(f.Site, site)
-	all, namesakes := separateNamesakes(f.Gateways(now, site), site)
+	all, sameName := separateSites(f.Gateways(now, site), site)
 	invalid := f.invalidReports(site)
-	v := NewView(now, site, all, append(more, namesakes, disambiguateNames(now, all), invalid, f.unread())...)
+	v := NewView(now, site, all, append(more, sameName, disambiguateNames(now, all), invalid, f.unread())...)
 	v.addCompleteness(invalid.Gateways)
 	return v
 }

@@ -557,10 +557,10 @@ func writeFleets(b *strings.Builder) {
 	twins[0].Report.ID, twins[1].Report.ID = "1", "2"
 	twins[1].Name, twins[1].Report.Gateway = "g1", "g1"
 	twins[1].SeenSeconds, twins[0].Report.Time, twins[0].Report.Started = 1, start, start.Add(-time.Minute)
-	namesakes := slices.Concat(newTestSite("n")[:1], newTestSite("n")[:1])
-	namesakes[0].Report.SiteKey, namesakes[1].Report.SiteKey, namesakes[1].Report.ID = "3fa9c1d2", "80b2e6f4", "2"
-	namesakes, conflict := separateNamesakes(namesakes, "")
-	writeView(b, "two sites with one name", NewView(start, "", namesakes, conflict))
+	sameName := slices.Concat(newTestSite("n")[:1], newTestSite("n")[:1])
+	sameName[0].Report.SiteKey, sameName[1].Report.SiteKey, sameName[1].Report.ID = "3fa9c1d2", "80b2e6f4", "2"
+	sameName, conflict := separateSites(sameName, "")
+	writeView(b, "two sites with one name", NewView(start, "", sameName, conflict))
 	v := NewView(start, "", slices.Concat(newTestSite("0"), twins), disambiguateNames(start, twins), f.invalidReports(""), f.unread(),
 		behind(nil), behind(fault.WithHint(errors.New("no permission"), "allow it")), r.createTime(), r.sampled(5000))
 	writeView(b, "trouble with the reports", v)

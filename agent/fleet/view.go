@@ -29,8 +29,8 @@ type View struct {
 
 // Site is the state of one site.
 type Site struct {
-	Name       string      `json:"name"`                  // NAME@MARK if another site has the same name
-	SharedName string      `json:"shared_name,omitempty"` // in that case, the name that their records have
+	Name       string      `json:"name"`                  // NAME@SUFFIX if another site has the same name
+	SharedName string      `json:"shared_name,omitempty"` // the name in its records, if another site has that too
 	Summary    api.Summary `json:"summary"`
 	Sums
 	Completeness                    // only if the view was read from the upstream
@@ -172,7 +172,7 @@ func bySite(all []Gateway) iter.Seq[[]Gateway] {
 // newSite returns the sums of a site's gateways, and sets their conditions.
 func newSite(now time.Time, gateways []Gateway, problems []Problem) Site {
 	s := Site{Name: gateways[0].Site, Streams: []api.ReportStream{}, Sums: Sums{Gateways: len(gateways), Backlog: api.Backlog{OldestSeconds: -1}}}
-	if r := gateways[0].Report; r != nil && strings.HasPrefix(s.Name, r.Site+markSeparator) {
+	if r := gateways[0].Report; r != nil && strings.HasPrefix(s.Name, r.Site+suffixSeparator) {
 		s.SharedName = r.Site
 	}
 	s.Buffer = setBuffers(gateways)

@@ -22,17 +22,6 @@ func zoneText(t time.Time) string {
 	return name + t.Format(", UTC-07:00")
 }
 
-// ConfigFaults returns what is wrong with a config that is valid.
-func ConfigFaults(c *config.Config) (all []string) {
-	if len(c.MQTT.Listeners)+len(c.Bridges) == 0 && !c.IsSite() { // in a site, records come from other gateways
-		all = append(all, "there is neither a listener nor a [[bridge]], so no records come in")
-	}
-	if fault := zoneWarning(&c.Uplink); fault != "" {
-		all = append(all, fault)
-	}
-	return append(all, secretFaults(c)...)
-}
-
 // zoneWarning returns a warning if the uplink's limits use local time but TZ does not name a known time zone.
 // In that case Go silently uses UTC.
 func zoneWarning(u *config.Uplink) string {

@@ -586,7 +586,7 @@ func (s *SiteConfig) validate(_ context.Context, d configdata.Document) (api.Val
 	if err != nil {
 		return api.Validation{}, err
 	}
-	if !slices.ContainsFunc(s.dir.Changes(&d, &next), config.IsAccessFile) { // they are no news
+	if !slices.ContainsFunc(s.dir.Changes(&d, &next), config.IsAccessFile) { // this change has not caused them
 		unknown = nil
 	}
 	return api.Validation{SideEffects: append(s.gateway.Preview.SideEffects(&next), unknown...)}, nil

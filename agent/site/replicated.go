@@ -237,6 +237,9 @@ func override[T comparable](value *T, by T) {
 	}
 }
 
+// KeyFingerprint returns the fingerprint of the site's newest key.
+func (s *ReplicatedSite) KeyFingerprint() string { return s.fingerprint }
+
 // SaltKey returns the value for users.Verifier.SaltKey, which all gateways of a site share.
 func (s *ReplicatedSite) SaltKey() []byte { return s.saltKey }
 

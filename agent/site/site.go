@@ -76,6 +76,7 @@ type Membership interface {
 	Registration() (node metadata.NodeID, incarnation uint64)
 	NeedsSiteConfig() bool
 	SaltKey() []byte
+	KeyFingerprint() string
 
 	// The other gateways.
 	api.Gateways

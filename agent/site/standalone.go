@@ -77,6 +77,7 @@ func (s standaloneSite) Describe(d *api.Document, addStreams func(*api.Document)
 func (standaloneSite) ID() string                                   { return "" }
 func (standaloneSite) IsOutside() bool                              { return false }
 func (standaloneSite) NeedsSiteConfig() bool                        { return false }
+func (standaloneSite) KeyFingerprint() string                       { return "" }
 func (standaloneSite) SaltKey() []byte                              { return nil }
 func (standaloneSite) OnChange(func(before, image *metadata.Image)) {}
 func (standaloneSite) Await(ctx context.Context, _ ...Table) error  { return ctx.Err() }

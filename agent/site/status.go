@@ -10,8 +10,8 @@ import (
 	"cistern/agent/api"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
-	"cistern/gossip/transport/sitekey"
 	"cistern/gossip/quorum"
+	"cistern/gossip/transport/sitekey"
 )
 
 // Describe adds the state of the site to d. addStreams must add the streams with their offsets.

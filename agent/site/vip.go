@@ -8,7 +8,6 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
-	"cistern/bridge/auth/certs"
 	"cistern/gossip"
 	"cistern/gossip/metadata"
 	"cistern/gossip/vip"
@@ -16,23 +15,7 @@ import (
 
 var errNoListener = errors.New(`no MQTT listener is on all addresses of its IP version: set address = ":1883" in [[mqtt.listener]]`)
 
-// CertificateHint says where to find the fix for a gateway that has joined a site of SD cards with an invitation.
-const CertificateHint = "see docs/guides/join-cards.md"
-
-// standInCertificate returns the file of an MQTT listener for which [certs.IsStandIn] holds, or "".
-func standInCertificate(c *config.Config) string {
-	for _, l := range c.MQTT.Listeners {
-		if l.CertFile == "" {
-			continue
-		}
-		if cert, err := l.Server.Open().Certificate(); err == nil && certs.IsStandIn(cert) {
-			return l.CertFile
-		}
-	}
-	return ""
-}
-
-// VIPWarnings returns the problems that devices would have with this host when they connect to the site's name or its
+// VIPWarnings returns the problems that devices would have with this host when they connect to the site's host name or its
 // virtual IP.
 func VIPWarnings(c *config.Config) (warnings []string) {
 	if file := standInCertificate(c); file != "" {

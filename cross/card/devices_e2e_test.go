@@ -121,14 +121,14 @@ func TestLifeOfDevices(t *testing.T) {
 	s := &runningSite{workstation: newWorkstation(t), binary: filepath.Join(dir, "cistern"), tlsPort: port}
 	drive := flash(t, "hostname: pi")
 	s.run("pi", true, drive, "--first")
-	settings := []string{`host +` + regexp.QuoteMeta(s.vipName()), `\d+ with TLS`, `CA +\S+ca\.pem`, `readwrite cmnd/plug-\d/#`}
+	settings := []string{`\d+ with TLS`, `CA +\S+ca\.pem`, `readwrite cmnd/plug-\d/#`}
 	early, notes := s.user("add", "plug-1", "--generate", "--file", filepath.Join(s.site, usersFile))
-	expect(t, notes, append(settings, "run the card command again")...)
+	expect(t, notes, append(settings, `host +`+regexp.QuoteMeta(s.vipName()), "run the card command again")...)
 	s.run("pi", true, drive, "--first")
 	s.boot(drive)
 
 	late, notes := s.user("add", "plug-2", "--generate")
-	expect(t, notes, settings...)
+	expect(t, notes, append(settings, `host +pi\b`)...) // without mDNS, a name that the certificate has
 	application, _ := s.user("add", "homeassistant", "--generate", "--topic", "#")
 	list := "name,topic\n"
 	for n := range 200 {

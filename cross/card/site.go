@@ -86,9 +86,6 @@ topic = "` + config.SiteTopic + `"
 //go:embed acl
 var aclTemplate string
 
-// zigbee2mqttUser has a section in aclTemplate. It starts as a removed user, so that the section names no unknown one.
-const zigbee2mqttUser = "zigbee2mqtt"
-
 const overlayTemplate = `# The options of this gateway. They override those in cistern.toml.
 
 [machine]
@@ -171,7 +168,7 @@ func (s *siteDir) create(name string, key sitekey.Key, brokers []string) error {
 			return err
 		}
 	}
-	if err := errors.Join(s.createCA(), s.createPlaceholder(), cardusers.Register(name, s.path(usersFile))); err != nil {
+	if err := errors.Join(s.createCA(), s.createPlaceholder(), cardusers.Register(name, s.path(usersFile), s.path(setup.KeyFile))); err != nil {
 		return err
 	}
 	return atomicfile.WriteBytes(s.path(config.MainFile), text) // last: see isSiteDir
@@ -180,7 +177,7 @@ func (s *siteDir) create(name string, key sitekey.Key, brokers []string) error {
 // newSiteFiles returns the site key, the users and the other small files of a new site, by name.
 func newSiteFiles(key sitekey.Key) (map[string]string, error) {
 	files := map[string]string{setup.KeyFile: string(key.Line()), aclFile: aclTemplate, ".gitignore": gitignore}
-	hashes := map[string]string{zigbee2mqttUser: userlist.Removed}
+	hashes := map[string]string{cardusers.ReservedUser: userlist.Removed}
 	for _, user := range []string{adminUser, firstDevice} {
 		password := users.RandomPassword()
 		hash, err := users.Hash(password, true)

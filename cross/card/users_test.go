@@ -12,6 +12,7 @@ import (
 	"cistern/bridge/auth/userlist"
 	"cistern/bridge/auth/users"
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/sys"
 )
 
 // firmware has the topics that each kind uses with its defaults, when its user has the name of its topic.
@@ -55,7 +56,7 @@ func TestDevicesHaveTheirOwnTopics(t *testing.T) {
 		for _, other := range firmware {
 			stranger := rules.Permissions(other.user, f.client) // a device chooses its client ID
 			for _, topic := range f.own {
-				isDiscovery := other.user == zigbee2mqttUser && strings.HasPrefix(topic, "homeassistant/")
+				isDiscovery := other.user == cardusers.ReservedUser && strings.HasPrefix(topic, "homeassistant/")
 				mayUse := stranger.MayPublish(topic) || stranger.MayReceive(topic)
 				if other.user != f.user && !isDiscovery && mayUse {
 					t.Errorf("%s may use %s", other.user, topic)
@@ -112,8 +113,9 @@ func TestSiteNames(t *testing.T) {
 
 // A card that starts its site again has no revoked password, or is refused until the operator has confirmed the users.
 func TestReplacementRevivesNoPassword(t *testing.T) {
-	revoke := func(w *workstation, site string) error {
-		return cardusers.Record(site, map[string]string{firstDevice: userlist.Removed})
+	var siteKey string
+	revoke := func(site string) error {
+		return cardusers.Record(site, siteKey, map[string]string{firstDevice: userlist.Removed})
 	}
 	move := func(w *workstation, from, to string) { await.NoError(w.t, os.Rename(from, to)) }
 	editConfig := func(w *workstation, old, new string) {
@@ -123,21 +125,33 @@ func TestReplacementRevivesNoPassword(t *testing.T) {
 		events    func(w *workstation, site string)
 		isRefused bool
 	}{
-		"revoked on this computer": {events: func(w *workstation, site string) { await.NoError(w.t, revoke(w, site)) }},
+		"revoked on this computer": {events: func(w *workstation, site string) { await.NoError(w.t, revoke(site)) }},
 		"the site has got another name": {events: func(w *workstation, site string) {
 			editConfig(w, site, "plant-7")
 			w.run("gateway-2", false, flash(w.t, ""))
-			await.NoError(w.t, revoke(w, "plant-7"))
+			await.NoError(w.t, revoke("plant-7"))
 		}},
 		"an old copy of the directory": {isRefused: true, events: func(w *workstation, site string) {
 			old := readFiles(w.t, w.site)
-			await.NoError(w.t, revoke(w, site))
+			await.NoError(w.t, revoke(site))
 			writeFiles(w.t, w.site, old)
-			await.NoError(w.t, cardusers.Record(site, map[string]string{"other": userlist.Removed}))
+			await.NoError(w.t, cardusers.Record(site, siteKey, map[string]string{"other": userlist.Removed}))
+		}},
+		"a backup of the home directory": {isRefused: true, events: func(w *workstation, site string) {
+			key, _ := operator.DefaultPath()
+			oldSite, oldList := readFiles(w.t, w.site), readFiles(w.t, filepath.Dir(key))
+			written, _ := sys.ChangeTime(filepath.Join(w.site, "users.token"))
+			await.NoError(w.t, revoke(site))
+			await.True(w.t, func() bool { // the clock of a file system is coarse
+				writeFiles(w.t, w.site, oldSite)
+				restored, _ := sys.ChangeTime(filepath.Join(w.site, "users.token"))
+				return restored != written
+			}, "a later time")
+			writeFiles(w.t, filepath.Dir(key), oldList)
 		}},
 		"the directory was elsewhere": {isRefused: true, events: func(w *workstation, site string) {
 			move(w, w.site, w.site+"-away")
-			if revoke(w, site) == nil {
+			if revoke(site) == nil {
 				w.t.Error("the operator is not told that the directory lacks the change")
 			}
 			move(w, w.site+"-away", w.site)
@@ -145,6 +159,13 @@ func TestReplacementRevivesNoPassword(t *testing.T) {
 		"another computer, or a site from 0.10.0": {isRefused: true, events: func(w *workstation, _ string) {
 			w.t.Setenv("CISTERN_OPERATOR_KEY", filepath.Join(w.t.TempDir(), "new", "operator.key"))
 			w.run("gateway-2", false, flash(w.t, "")) // a card that joins learns of revocations from its site
+		}},
+		"another key: a site with the same name, or a rotation": {isRefused: true, events: func(w *workstation, site string) {
+			before := readFiles(w.t, w.site)[usersFile]
+			siteKey = "0123456789abcdef"
+			if revoke(site) == nil || readFiles(w.t, w.site)[usersFile] != before {
+				w.t.Error("the directory has taken a change from a gateway with another key")
+			}
 		}},
 		"a second operator": {isRefused: true, events: func(w *workstation, _ string) {
 			second, err := operator.LoadOrCreate(filepath.Join(w.t.TempDir(), "second.key"))
@@ -155,6 +176,9 @@ func TestReplacementRevivesNoPassword(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := newWorkstation(t)
 			w.run("pi", true, flash(t, "hostname: pi"), kafka)
+			dir, err := openSiteDir(w.site)
+			await.NoError(t, err)
+			siteKey = dir.fingerprints[0]
 			c.events(w, w.config().Gateway.Site)
 			replacement, flags := flash(t, ""), []string{"--name=pi", "--first"}
 			if c.isRefused {

@@ -339,7 +339,7 @@ components:
       description: Broker says where devices on the network connect with a password. Its fields are "" if there is no such listener.
       properties:
         host:
-          description: the site's name if it has one, which outlasts a gateway
+          description: the site's host name if it has one, which outlasts a gateway
           type: string
         plain_port:
           type: string
@@ -3371,7 +3371,7 @@ components:
         last_known:
           $ref: '#/components/schemas/fleet.LastKnown'
         name:
-          description: NAME@MARK if another site has the same name
+          description: NAME@SUFFIX if another site has the same name
           type: string
         offline_since:
           description: arrival of the last report; zero if any gateway is alive
@@ -3386,7 +3386,7 @@ components:
             - $ref: '#/components/schemas/Rates'
           description: of live gateways
         shared_name:
-          description: in that case, the name that their records have
+          description: the name in its records, if another site has that too
           type: string
         streams:
           description: sorted by name
@@ -4981,6 +4981,9 @@ components:
         site:
           description: the site name, which signatures cover
           type: string
+        site_key:
+          description: its fingerprint; "" from a standalone gateway, or one of 0.10.0
+          type: string
         stores_topics:
           description: false for 0.10.0, which rejects a user with topics
           type: boolean
@@ -4992,6 +4995,7 @@ components:
           type: array
       required:
         - site
+        - site_key
         - needs_signature
         - stores_topics
         - users

@@ -130,7 +130,7 @@ func (s *Store) record(changes []userlist.Change, hashes map[string]string) {
 	for _, c := range changes {
 		changed[c.Name] = hashes[c.Name]
 	}
-	s.RecordErr = cmp.Or(s.RecordErr, cardusers.Record(s.Site, changed))
+	s.RecordErr = cmp.Or(s.RecordErr, cardusers.Record(s.Site, s.SiteKey, changed))
 }
 
 func (s *Store) changes(hashes map[string]string, k *operator.Key) (all []userlist.Change, err error) {

@@ -51,7 +51,7 @@ const KeyFile = "site.key"
 
 // Spec describes a new site.
 type Spec struct {
-	Name     string // Init accepts "" to keep the gateway's
+	Name     string // Init accepts "" for the gateway's, or else a unique one
 	KeyFile  string
 	Operator string // the public key; Init accepts "" for none
 	Gateways int
@@ -93,6 +93,9 @@ func (g *Gateway) Init(s Spec) (*Installed, error) {
 	k, err := sitekey.Generate()
 	if err != nil {
 		return nil, err
+	}
+	if s.Name == "" && !g.before.HasSiteName() {
+		s.Name = UniqueName(k)
 	}
 	r := &Installed{change: "site-init"}
 	text := g.read(config.MainFile)

@@ -130,7 +130,7 @@ var invalidLines = map[string]string{
 	"pattern":                        "acl:3: the topic is missing",
 	"topic raed b":                   `acl:3: "raed": expected read, write, readwrite or deny`,
 	"topic with spaces":              `acl:3: "with": expected read`,
-	"topic Deny a/no":                `acl:3: the topic "Deny a/no" is no topic`,
+	"topic Deny a/no":                `acl:3: the topic "Deny a/no" is not a topic`,
 	"pattern rw b":                   `acl:3: "rw": expected read`,
 	"topic read b/#/c":               `acl:3: "b/#/c" is not a valid topic filter`,
 	"topic read b # comment":         `acl:3: the topic "b # comment" has a comment`,

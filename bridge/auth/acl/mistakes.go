@@ -42,14 +42,14 @@ var commonMistakes = []mistakePattern{
 
 var userMistakes = []mistakePattern{
 	{regexp.MustCompile(` (?:topic|pattern) `), "has a rule behind it: put the rule on its own line"},
-	{regexp.MustCompile(`^(?:[*+#]|%u)$`), "is no wildcard: for all users, write the rules with pattern in place of topic"},
+	{regexp.MustCompile(`^(?:[*+#]|%u)$`), "is not a wildcard: for all users, write the rules with pattern in place of topic"},
 }
 
 var filterMistakes = []mistakePattern{
 	{regexp.MustCompile(`^(?i:read|write|readwrite|deny)(?:[ :=,]|$)`),
-		"is no topic: write one of read, write, readwrite or deny, in lowercase, then a space and the topic"},
-	{regexp.MustCompile(`(?:^|/)(\*+)(?:/|$)`), "has *, which is no wildcard: use + for one level, or # for all remaining levels"},
-	{regexp.MustCompile(`[＃＋]`), "has a full-width character, which is no wildcard: type # or + in its place"},
+		"is not a topic: write one of read, write, readwrite or deny, in lowercase, then a space and the topic"},
+	{regexp.MustCompile(`(?:^|/)(\*+)(?:/|$)`), "has *, which is not a wildcard: use + for one level, or # for all remaining levels"},
+	{regexp.MustCompile(`[＃＋]`), "has a full-width character, which is not a wildcard: type # or + in its place"},
 	{regexp.MustCompile(`%[UC](?:[^0-9A-F]|$)|\$\{(?:username|clientid)\}`), "has an unknown placeholder: use %u or %c, in a line that starts with pattern"},
 }
 

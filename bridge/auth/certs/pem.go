@@ -26,6 +26,11 @@ func readPEM(file string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	return checkPEM(file, content)
+}
+
+// checkPEM is like readPEM for the contents of a file.
+func checkPEM(file string, content []byte) ([]byte, error) {
 	text := []byte(separateFiles(string(content)))
 	if bytes.Contains(text, []byte("\u2d2d\u2d2d")) { // the hyphens of a block in UTF-8, read as UTF-16
 		return nil, fmt.Errorf("%s starts in UTF-16 and continues in UTF-8: save its parts as UTF-8, and join them again", file)

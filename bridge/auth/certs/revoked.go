@@ -1,7 +1,6 @@
 package certs
 
 import (
-	"bytes"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -52,13 +51,12 @@ func CheckRevocations(file string, text []byte, cas []*x509.Certificate) (expiry
 }
 
 func parseRevocations(file string, text []byte, cas []*x509.Certificate) (all revocations, expiry time.Time, err error) {
+	if text, err = checkPEM(file, text); err != nil {
+		return nil, expiry, err
+	}
 	lists := pemBlocks(text, "X509 CRL")
 	if len(lists) == 0 {
 		return nil, expiry, fmt.Errorf("%s has no PEM revocation list", file)
-	}
-	// pem.Decode silently skips a corrupt block, which would make the certificates listed in it valid again.
-	if markers := max(bytes.Count(text, []byte("-BEGIN X509 CRL")), bytes.Count(text, []byte("-END X509 CRL"))); markers != len(lists) {
-		return nil, expiry, fmt.Errorf("%s: only %d of its %d revocation lists can be read: replace the damaged ones", file, len(lists), markers)
 	}
 	all = revocations{}
 	for _, der := range lists {

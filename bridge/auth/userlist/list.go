@@ -15,6 +15,7 @@ import (
 // List is the contents of a user store, as returned by the admin API.
 type List struct {
 	Site           string  `json:"site"`            // the site name, which signatures cover
+	SiteKey        string  `json:"site_key"`        // its fingerprint; "" from a standalone gateway, or one of 0.10.0
 	NeedsSignature bool    `json:"needs_signature"` // the site has operators
 	StoresTopics   bool    `json:"stores_topics"`   // false for 0.10.0, which rejects a user with topics
 	Users          []Entry `json:"users"`           // sorted by name

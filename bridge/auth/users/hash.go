@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/crypto/argon2"
 
+	"cistern/bridge/auth/userlist"
 	"cistern/gossip/base/human"
 )
 
@@ -60,6 +61,9 @@ func Hash(password string, isRandom bool) (string, error) {
 
 // RandomPassword returns a password that can't be guessed, and is easy to type.
 func RandomPassword() string { return strings.ToLower(rand.Text()) }
+
+// IsPassword reports whether a result of [Directory.Get] is that of a user who exists.
+func IsPassword(hash string) bool { return hash != "" && hash != userlist.Removed }
 
 // Validate returns an error if name or hash is not allowed in a password file.
 func Validate(name, hash string) error {

@@ -34,6 +34,7 @@ type Config struct {
 	Data         string              // the data directory
 	PasswordFile string              // "" for none
 	Site         string              // the site name, which signatures cover
+	SiteKey      string              // see userlist.List.SiteKey
 	Operators    operator.PublicKeys // empty if rows need no signature
 
 	SiteID        func() string // "" on a standalone gateway
@@ -298,7 +299,7 @@ func (s *Store) List(withHashes bool) *userlist.List {
 	names := slices.Concat(slices.Collect(maps.Keys(rows)), slices.Collect(maps.Keys(s.fileHashes())), slices.Collect(maps.Keys(s.carried)), slices.Collect(maps.Keys(s.signed)))
 	s.mu.Unlock()
 	slices.Sort(names)
-	l := &userlist.List{Site: s.config.Site, NeedsSignature: len(s.config.Operators) > 0, StoresTopics: true, Users: []userlist.Entry{}}
+	l := &userlist.List{Site: s.config.Site, SiteKey: s.config.SiteKey, NeedsSignature: len(s.config.Operators) > 0, StoresTopics: true, Users: []userlist.Entry{}}
 	for _, name := range slices.Compact(names) {
 		e := s.entry(name, rows[name])
 		if !withHashes {

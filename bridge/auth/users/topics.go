@@ -64,6 +64,3 @@ func cutTopics(hash string) (password, field string) {
 	field, _, _ = strings.Cut(rest, ":")
 	return first + rest[len(field):], field
 }
-
-// Topics returns the topics that were stored with a user, or nil. They change only when [Store.Revision] does.
-func (s *Store) Topics(name string) []string { return TopicsOf(s.Get(name)) }

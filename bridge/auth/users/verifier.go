@@ -64,7 +64,7 @@ func (v *Verifier) Has(user string) bool {
 // Account implements [auth.Accounts].
 func (v *Verifier) Account(user string) auth.Account {
 	text := v.Get(user)
-	if text == "" || text == userlist.Removed {
+	if !IsPassword(text) {
 		return auth.Account{Removed: text == userlist.Removed}
 	}
 	password, _ := cutTopics(text) // other topics are no reason to disconnect

@@ -19,6 +19,14 @@ func StatOf(info fs.FileInfo) (_ Stat, ok bool) {
 	return Stat{int(s.Uid), int(s.Gid), uint64(s.Ino), unix.Major(uint64(s.Dev)), unix.Minor(uint64(s.Dev))}, true
 }
 
+// ChangeTime returns a number that differs for every copy of a file, even one that keeps the modification time. It is the
+// ctime of stat(2), or on Windows the creation time. Errors come from the file system.
+func ChangeTime(path string) (int64, error) {
+	var s unix.Stat_t
+	err := unix.Stat(path, &s)
+	return s.Ctim.Nano(), err
+}
+
 // CheckRead returns an error unless this process may read the file. Like open(2), it uses the effective IDs.
 // The error is that of faccessat(2), such as [fs.ErrPermission] or [fs.ErrNotExist].
 func CheckRead(path string) error { return access(path, unix.R_OK) }

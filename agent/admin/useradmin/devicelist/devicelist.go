@@ -1,7 +1,7 @@
 // Package devicelist reads a list of devices, as a person writes it or a spreadsheet saves it.
 //
-// The list has either one name per line, or is CSV with a header. The column "name" has the names, and each column whose
-// title starts with "topic" has one of the device's own topics, or is empty. Other columns are ignored.
+// The list has either one name per line, or is CSV with a header. The column "name" has the names (see nameTitles), and each column whose
+// title has the word "topic" has one of the device's own topics, or is empty. Other columns are ignored.
 package devicelist
 
 import (
@@ -21,7 +21,8 @@ import (
 // List is the contents of a list.
 type List struct {
 	Devices   []Device
-	HasTopics bool // there is a column for topics, so an empty one means that a device has none
+	HasTopics bool     // there is a column for topics, so an empty one means that a device has none
+	Ignored   []string // the titles of the other columns
 }
 
 // Device is one line of a List.
@@ -40,6 +41,9 @@ type columns struct {
 // Parse parses a list in UTF-8. Its error names path, and the first line that is invalid.
 func Parse(path string, text []byte) (*List, error) {
 	r := csv.NewReader(bytes.NewReader(text))
+	if header, _, _ := bytes.Cut(text, []byte("\n")); bytes.ContainsRune(header, ';') && !bytes.ContainsRune(header, ',') {
+		r.Comma = ';' // where the comma is the decimal separator, Excel saves only this
+	}
 	r.FieldsPerRecord = -1
 	r.Comment = '#'
 	r.TrimLeadingSpace = true
@@ -69,7 +73,7 @@ type parser struct {
 	lines   map[string]int // by name
 }
 
-func (p *parser) add(cells []string, line int) (err error) {
+func (p *parser) add(cells []string, line int) error {
 	for i := range cells {
 		cells[i] = strings.TrimSpace(cells[i])
 	}
@@ -80,37 +84,38 @@ func (p *parser) add(cells []string, line int) (err error) {
 	case !utf8.ValidString(all) || strings.ContainsRune(all, 0):
 		return errors.New(`this is not text in UTF-8: save the file as "CSV UTF-8"`)
 	case len(cells) == 1 && strings.ContainsAny(all, ";\t"):
-		return errors.New("the columns are separated by semicolons or tabs: use commas")
+		return errors.New("the columns are separated by tabs, or not as in the first line: save the file as \"CSV UTF-8\"")
 	case p.columns != nil:
 		return p.addDevice(cells, line)
 	}
-	if p.columns, err = parseHeader(cells); err != nil || p.columns != nil {
-		p.HasTopics = err == nil && len(p.columns.topics) > 0
-		return err
+	if nameColumn := slices.IndexFunc(cells, isNameTitle); nameColumn >= 0 {
+		return p.addHeader(cells, nameColumn)
 	}
 	p.columns = &columns{count: 1}
 	return p.addDevice(cells, line)
 }
 
-// parseHeader returns nil if cells is no header.
-func parseHeader(cells []string) (*columns, error) {
-	titles := make([]string, len(cells))
-	for i, cell := range cells {
-		titles[i] = strings.ToLower(cell)
-	}
-	c := &columns{name: slices.Index(titles, "name"), count: len(cells)}
-	if c.name < 0 {
-		return nil, nil
-	}
-	if slices.Contains(titles, "password") {
-		return nil, errors.New("each new device gets a random password, so delete the column \"password\"; `cistern user import` adds users with their own")
-	}
+var nameTitles = []string{"name", "device", "device name", "user"}
+
+func isNameTitle(cell string) bool { return slices.Contains(nameTitles, strings.ToLower(cell)) }
+
+func (p *parser) addHeader(titles []string, nameColumn int) error {
+	p.columns = &columns{name: nameColumn, count: len(titles)}
 	for i, title := range titles {
-		if strings.HasPrefix(title, "topic") {
-			c.topics = append(c.topics, i)
+		switch lower := strings.ToLower(title); {
+		case i == nameColumn || title == "":
+		case isNameTitle(title):
+			return fmt.Errorf("both %q and %q could have the names: give one of these columns another title", titles[nameColumn], title)
+		case lower == "password":
+			return errors.New("each new device gets a random password, so delete the column \"password\"; `cistern user import` adds users with their own")
+		case strings.Contains(lower, "topic"):
+			p.columns.topics = append(p.columns.topics, i)
+			p.HasTopics = true
+		default:
+			p.Ignored = append(p.Ignored, title)
 		}
 	}
-	return c, nil
+	return nil
 }
 
 func (p *parser) addDevice(cells []string, line int) error {
@@ -122,7 +127,7 @@ func (p *parser) addDevice(cells []string, line int) error {
 	if err := users.ValidateName(d.Name); err != nil {
 		return err
 	}
-	if strings.ContainsAny(d.Name[:1], "=+-@") { // the list of passwords is opened in one
+	if strings.ContainsAny(d.Name[:1], "=+-@") { // the name is in the CSV output
 		return fmt.Errorf("a spreadsheet would take the name %q for a formula: start it with a letter or a digit", d.Name)
 	}
 	if earlier, isRepeated := p.lines[d.Name]; isRepeated {

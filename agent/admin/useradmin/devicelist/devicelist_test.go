@@ -14,9 +14,11 @@ func TestParse(t *testing.T) {
 		"a\nb":                         names,
 		"a \r\n\r\n# c\r\nb\u00a0\r\n": names,
 		"Name\na\nb\n":                 names,
-		"room,name\n1,a\n,\n2,b,,\n":   names,
+		"room,name\n1,a\n,\n2,b,,\n":   {Devices: names.Devices, Ignored: []string{"room"}},
+		"Device name\na\nb\n":          names,
 
 		"name,topic,topic\na,x/#,\"read y,z\"\nb\n":                withTopics,
+		"name;MQTT topic;topic\na;x/#;read y,z\nb;;\n":             withTopics,
 		"Topics, NAME, Topic 2\r\nx/#, a, \"read y,z\"\r\n,b,\r\n": withTopics,
 	} {
 		got, err := Parse("f", []byte(text))
@@ -30,8 +32,8 @@ func TestParseNamesTheCause(t *testing.T) {
 	for text, want := range map[string]string{
 		"":                      "f has no devices",
 		"name\n":                "f has no devices",
-		"name;topic\na;x/#\n":   "f:1: the columns are separated by semicolons",
-		"name\ttopic\na\tx/#\n": "f:1: the columns are separated by semicolons or tabs",
+		"name,device\na,b\n":    "f:1: both",
+		"name\ttopic\na\tx/#\n": "f:1: the columns are separated by tabs",
 		"a,x/#\n":               "f:1: a column has no title",
 		"name\na,x/#\n":         "f:2: a column has no title",
 		"a\nt\xfcr\n":           "f:2: this is not text in UTF-8",
