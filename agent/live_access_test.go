@@ -161,3 +161,25 @@ func TestUnknownUserInACL(t *testing.T) {
 	}
 	await.True(t, func() bool { return len(a.access.IneffectiveRules()) == 0 }, "the end of the warning")
 }
+
+// While an ACL moves from [mqtt] to a listener, that listener's clients are never without one.
+func TestMovedACLLeavesNoGap(t *testing.T) {
+	t.Parallel()
+	rules := tempFile(t, "pattern read a\n")
+	a := newAgent(t, fmt.Sprintf("[mqtt]\nacl_file = %q\n", rules))
+	run(t, a)
+	a.awaitMQTT(t)
+	moved := a.config
+	moved.MQTT.ACLFile = ""
+	moved.MQTT.Listeners = slices.Clone(moved.MQTT.Listeners)
+	moved.MQTT.Listeners[0].ACLFile = rules
+	client := a.access.ACL().Permissions("", "c")
+	a.access.SetACLs(&moved, func() {
+		if client.MayPublish("a") {
+			t.Error("the client may publish before its listener has the ACL")
+		}
+	})
+	if !client.IsUnrestricted() {
+		t.Error("the ACL of [mqtt] is still in effect")
+	}
+}

@@ -44,6 +44,7 @@ func Open(file *config.Config, s *site.Site, tables *streams.Tables, auditLog *a
 		Data:          file.Gateway.Data,
 		PasswordFile:  file.MQTT.PasswordFile,
 		Site:          file.Gateway.Site,
+		SiteKey:       s.KeyFingerprint(),
 		Operators:     file.Site.OperatorKeys(),
 		SiteID:        s.ID,
 		CheckMajority: s.CheckMajority,
@@ -55,7 +56,7 @@ func Open(file *config.Config, s *site.Site, tables *streams.Tables, auditLog *a
 	}
 	c.acl = acl.OpenWithUsers(file.MQTT.ACLFile, userTopics{c.Users})
 	c.listeners.Store(new(listenerACLs))
-	c.SetACLs(file)
+	c.SetACLs(file, func() {})
 	if err := c.checkLocalACLs(); err != nil {
 		return nil, err
 	}

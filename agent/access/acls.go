@@ -7,7 +7,6 @@ import (
 	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth"
 	"cistern/bridge/auth/acl"
-	"cistern/bridge/auth/userlist"
 	"cistern/bridge/auth/users"
 )
 
@@ -25,7 +24,7 @@ type userTopics struct{ *users.Store }
 // Topics implements acl.Users. It reads the user once, so that both results are from the same moment.
 func (u userTopics) Topics(name string) (topics []string, exists bool) {
 	hash := u.Get(name)
-	return users.TopicsOf(hash), hash != "" && hash != userlist.Removed
+	return users.TopicsOf(hash), users.IsPassword(hash)
 }
 
 // OpenACLs loads the ACL files and returns them keyed by path, or the error of the first that can't be used.
@@ -41,8 +40,8 @@ func OpenACLs(m *config.MQTT) (map[string]*acl.File, error) {
 }
 
 // checkLocalACLs returns the error of a local ACL file that can't be used. That prevents startup: there is no previous ACL to
-// fall back to, and without one the gateway would acknowledge and then reject every message. A file in the site config can
-// only be corrected through a running gateway, which therefore starts, and admits no clients: see siteconfig.Dir.LoadError.
+// fall back to, and without one the gateway would acknowledge and then reject every message. For a file in the site config,
+// see siteconfig.Dir.LoadError.
 func (c *Control) checkLocalACLs() error {
 	for _, path := range c.config.MQTT.ACLFiles() {
 		err := cmp.Or(c.listeners.Load().byPath[path], c.acl).Problem()
@@ -53,10 +52,15 @@ func (c *Control) checkLocalACLs() error {
 	return nil
 }
 
-// SetACLs reads the ACL files that live names, and applies them at once. It is not for concurrent calls.
-func (c *Control) SetACLs(live *config.Config) {
+// SetACLs reads the ACL files that live names, and applies them at once. It calls setListeners to pass on the
+// new [Control.ListenerACLs]. It is not for concurrent calls.
+func (c *Control) SetACLs(live *config.Config, setListeners func()) {
 	m := &live.MQTT
-	c.acl.SetPath(m.ACLFile)
+	if m.ACLFile == "" { // it may have moved to a listener, whose clients must not be unrestricted in between
+		defer c.acl.SetPath("")
+	} else {
+		c.acl.SetPath(m.ACLFile)
+	}
 	old := c.listeners.Load()
 	next := &listenerACLs{config: live, byPath: map[string]*acl.File{}, revision: old.sum() + 1}
 	for _, l := range m.Listeners {
@@ -72,6 +76,7 @@ func (c *Control) SetACLs(live *config.Config) {
 		next.web = append(next.web, cmp.Or(next.byPath[path], c.acl))
 	}
 	c.listeners.Store(next)
+	setListeners()
 }
 
 // ACL returns the ACL of [mqtt], which includes the users' own topics.

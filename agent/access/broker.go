@@ -16,8 +16,7 @@ import (
 func BrokerOf(c *config.Config) (e api.Broker) {
 	var cert *x509.Certificate
 	for _, l := range slices.Backward(c.MQTT.Listeners) {
-		takesPasswords := l.Passwords != mqtt.RejectPasswords && !l.NeedsCertificate()
-		if !takesPasswords || l.Loopback() || l.WebSocket {
+		if !takesRemotePasswords(&l) || l.WebSocket {
 			continue
 		}
 		_, port, _ := net.SplitHostPort(l.Address) // the config is valid
@@ -41,6 +40,10 @@ func BrokerOf(c *config.Config) (e api.Broker) {
 	}
 	e.Host = acceptedName(cert, e.Host)
 	return e
+}
+
+func takesRemotePasswords(l *mqtt.Listener) bool {
+	return l.Passwords != mqtt.RejectPasswords && !l.Loopback() && !l.NeedsCertificate()
 }
 
 // acceptedName returns host, or else a name for which devices accept the certificate, which may be nil.

@@ -28,7 +28,7 @@ func (c *Control) describeAuth(user string) *api.AuthInfo {
 	for _, x := range m.Listeners {
 		localWithoutUsers := x.Loopback() && !hasUsers && x.Passwords != mqtt.RejectPasswords
 		add(x.Address, x.Anonymous || localWithoutUsers, &x.Server)
-		if x.Passwords != mqtt.RejectPasswords && !x.Loopback() && !x.NeedsCertificate() {
+		if takesRemotePasswords(&x) {
 			l.OnNetwork = true
 		}
 	}

@@ -147,10 +147,11 @@ func (s *Servers) Reload(live *config.Config) {
 	s.reloadMu.Lock()
 	defer s.reloadMu.Unlock()
 	s.live = live
-	s.Access.SetACLs(live)
-	if server := s.MQTT(); server != nil {
-		s.applyLive(server)
-	}
+	s.Access.SetACLs(live, func() {
+		if server := s.MQTT(); server != nil {
+			s.applyLive(server)
+		}
+	})
 }
 
 // applyLive passes s.live to the listeners, which must be open.
