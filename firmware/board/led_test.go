@@ -117,8 +117,8 @@ func TestPolarityOfNamedLED(t *testing.T) {
 			for _, p := range []Pattern{OK, SafeToCut} {
 				b.Show(p)
 				synctest.Sleep(time.Second)
-				if isLit := read(root, dir+"/brightness") == test.wantLit; isLit != (p == OK) {
-					t.Errorf("%s: a second into %q, the LED is lit: %t", name, p, isLit)
+				if got := read(root, dir+"/brightness"); (got == test.wantLit) != (p == OK) {
+					t.Errorf("%s: a second into %q, the brightness is %q, where %s is lit; problems: %q", name, p, got, test.wantLit, b.Problems())
 				}
 			}
 		})
