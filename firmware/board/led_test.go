@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"periph.io/x/conn/v3/gpio"
+
+	"cistern/gossip/base/await"
 )
 
 // record samples an LED for the duration d and returns one character per 50 ms: # for on, . for off.
@@ -106,22 +108,20 @@ func TestPolarityOfNamedLED(t *testing.T) {
 		"Pi Zero 2 W":           {"Raspberry Pi Zero 2 W Rev 1.0\x00", gpios(29, 1), act, "1"},
 		"without a device tree": {"", "", act, "1"},
 	} {
-		synctest.Test(t, func(t *testing.T) {
-			dir := ledsDir + "/" + test.led.Name
-			root := writeFiles(t, map[string]string{
-				dir + "/trigger": "none [mmc0]", dir + "/max_brightness": "1",
-				"proc/device-tree/model": test.model, "proc/device-tree/leds/led-act/gpios": test.gpios,
-			})
-			b := open(Config{LED: test.led}, root, nil)
-			defer b.Close()
-			for _, p := range []Pattern{OK, SafeToCut} {
-				b.Show(p)
-				synctest.Sleep(time.Second)
-				if got := read(root, dir+"/brightness"); (got == test.wantLit) != (p == OK) {
-					t.Errorf("%s: a second into %q, the brightness is %q, where %s is lit; problems: %q", name, p, got, test.wantLit, b.Problems())
-				}
-			}
+		dir := ledsDir + "/" + test.led.Name
+		root := writeFiles(t, map[string]string{
+			dir + "/trigger": "none [mmc0]", dir + "/max_brightness": "1", dir + "/brightness": "",
+			"proc/device-tree/model": test.model, "proc/device-tree/leds/led-act/gpios": test.gpios,
 		})
+		setLight, release, err := openLight(test.led, root, nil)
+		await.NoError(t, err)
+		for _, on := range []bool{true, false} {
+			await.NoError(t, setLight(on))
+			if got := read(root, dir+"/brightness"); got == "" || (got == test.wantLit) != on {
+				t.Errorf("%s: on=%t gives the brightness %q, where %s is lit", name, on, got, test.wantLit)
+			}
+		}
+		release()
 	}
 }
 
