@@ -1,6 +1,7 @@
 package fleet
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -93,19 +94,25 @@ func (g *Gateway) drained(now time.Time) Completeness {
 // addCompleteness sets that of each site. All gateways must have a report. invalid lists the keys whose latest report
 // can't be read, and so may have any doubt.
 func (v *View) addCompleteness(invalid []Affected) {
+	// Sites that share a name count as one, since consumers can't tell their records apart.
+	gateways := map[string][]Gateway{}
+	for site := range bySite(v.Gateways) {
+		if name := site[0].Report.Site; gateways[name] == nil {
+			gateways[name] = site
+		} else {
+			gateways[name] = slices.Concat(gateways[name], site)
+		}
+	}
 	byName := map[string]Completeness{}
-	for gateways := range bySite(v.Gateways) {
-		byName[gateways[0].Site] = completeness(v.Time, gateways)
+	for name, all := range gateways {
+		byName[name] = completeness(v.Time, all)
 	}
 	for _, a := range invalid {
 		byName[a.Site] = Completeness{Note: "a report can't be read", Doubts: byName[a.Site].Doubts}
 	}
 	for i := range v.Sites {
 		s := &v.Sites[i]
-		s.Completeness = byName[s.Name]
-		if s.SharedName != "" { // a consumer sees the records of all of them as those of one site
-			s.Completeness = Completeness{Note: "several sites have this name", Doubts: s.Doubts}
-		}
+		s.Completeness = byName[cmp.Or(s.SharedName, s.Name)]
 	}
 }
 

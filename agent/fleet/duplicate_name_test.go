@@ -98,9 +98,13 @@ func TestSitesWithOneName(t *testing.T) {
 		"one key under different names": {[]gateway{{"a", "pi", "01", "k1"}, {"b", "pi", "02", "k1"}}, []string{"a", "b"}},
 	} {
 		var f Fleet
-		for _, g := range c.gateways {
+		oldest := start.Add(-time.Minute)
+		for i, g := range c.gateways {
 			r := report(g.site, g.name, 0)
 			r.ID, r.SiteKey, r.Time, r.Delivery.DrainedUpTo = g.id, g.key, start, start
+			if i == 0 || g.site != c.gateways[0].site {
+				r.Delivery.DrainedUpTo = oldest
+			}
 			add(t, &f, r, 0)
 		}
 		v := f.View(start, "")
@@ -108,7 +112,7 @@ func TestSitesWithOneName(t *testing.T) {
 		var got []string
 		for _, s := range v.Sites {
 			got = append(got, s.Name)
-			if s.Summary.Healthy == isShared || s.UpTo.IsZero() != isShared {
+			if s.Summary.Healthy == isShared || !s.UpTo.Equal(oldest) {
 				t.Errorf("%s: %s has the summary %q, and is complete up to %v", name, s.Name, s.Summary.Text, s.UpTo)
 			}
 			if own := f.View(start, s.Name); len(own.Sites) != 1 || own.Sites[0].Name != s.Name {

@@ -162,10 +162,7 @@ func newVerifier(c Config) *verifier {
 	}
 	for i := range c.Fleet.Sites {
 		s := &c.Fleet.Sites[i]
-		own := v.site(cmp.Or(s.SharedName, s.Name)) // records have no suffix
-		doubts := slices.Concat(own.Doubts, s.Doubts)
-		own.Completeness = s.Completeness
-		own.Doubts = doubts
+		v.site(cmp.Or(s.SharedName, s.Name)).Completeness = s.Completeness // records have no suffix
 	}
 	for i := range c.Fleet.Gateways {
 		v.addReport(c.Fleet.Gateways[i].Report)
