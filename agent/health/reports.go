@@ -132,6 +132,17 @@ func (r *Reports) SendFirst() {
 	}
 }
 
+// SendFirstWhenUp calls SendFirst as soon as the uplink is up. If the uplink failed before the next check, the upstream
+// would have records of a site that the fleet view does not know. Start it once the gateway is ready, or that report would
+// warn about its start. It returns nil when ctx is canceled.
+func (r *Reports) SendFirstWhenUp(ctx context.Context) error {
+	if r.cfg.Poster != nil && r.cfg.Poster.AwaitUp(ctx) == nil {
+		r.SendFirst()
+	}
+	<-ctx.Done()
+	return nil
+}
+
 // SkipLast suppresses the final report at shutdown. There is no time for it after a power failure.
 func (r *Reports) SkipLast() { r.skipLast.Store(true) }
 

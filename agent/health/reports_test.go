@@ -1,6 +1,7 @@
 package health
 
 import (
+	"context"
 	"encoding/json"
 	"log/slog"
 	"slices"
@@ -178,4 +179,24 @@ func TestReportHistory(t *testing.T) {
 	if len(known) < 7 || *known[0] > 4 || *known[len(known)-1] < 34 {
 		t.Errorf("the history after a restart has %d points: %+v", len(known), h)
 	}
+}
+
+// lateUplink is a Poster whose uplink comes up after a minute.
+type lateUplink struct{ drain.Poster }
+
+func (lateUplink) AwaitUp(context.Context) error {
+	time.Sleep(time.Minute)
+	return nil
+}
+
+func TestFirstReportIsDueWithTheUplink(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := &Reports{cfg: &Config{Poster: lateUplink{}}, urgent: make(chan struct{}, 1)}
+		began := time.Now()
+		go r.SendFirstWhenUp(t.Context())
+		r.await(t.Context(), time.Hour)
+		if waited := time.Since(began); waited != time.Minute {
+			t.Errorf("the first report is due after %v, want when the uplink comes up, after 1m", waited)
+		}
+	})
 }
