@@ -190,13 +190,18 @@ func (lateUplink) AwaitUp(context.Context) error {
 }
 
 func TestFirstReportIsDueWithTheUplink(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := &Reports{cfg: &Config{Poster: lateUplink{}}, urgent: make(chan struct{}, 1)}
-		began := time.Now()
-		go r.SendFirstWhenUp(t.Context())
-		r.await(t.Context(), time.Hour)
-		if waited := time.Since(began); waited != time.Minute {
-			t.Errorf("the first report is due after %v, want when the uplink comes up, after 1m", waited)
-		}
-	})
+	cfg := newReporter(t).cfg
+	cfg.Poster = lateUplink{}
+	for _, want := range []time.Duration{time.Minute, time.Hour} { // after a restart, the upstream knows the gateway
+		synctest.Test(t, func(t *testing.T) {
+			r := &Reports{cfg: &cfg, urgent: make(chan struct{}, 1)}
+			began := time.Now()
+			go r.SendFirstWhenUp(t.Context())
+			r.await(t.Context(), time.Hour)
+			if waited := time.Since(began); waited != want {
+				t.Errorf("the first report is due after %v, want %v", waited, want)
+			}
+		})
+		(&Reports{cfg: &cfg}).rememberKey("a/g@1")
+	}
 }
