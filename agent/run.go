@@ -78,7 +78,7 @@ func (a *Agent) run(ctx context.Context) error {
 		return errors.Join(err, a.stop(parts, errors.Join(context.Cause(ctx), err)))
 	}
 	a.isReady.Store(true)
-	parts.Start(part.Reports, a.reporter.Reports.SendFirstWhenUp)
+	a.reporter.Reports.SendSoon() // or Kafka could have a new site's records for seconds before the fleet view knows it
 	a.notifyManager("READY=1")
 	a.log.Info("ready", "after", time.Since(a.started).Round(time.Millisecond).String(),
 		"mqtt", a.servers.MQTTAddresses(), "web_ui", cmp.Or(a.status.URL(), "none"), "data", a.config.Gateway.Data, "uplink", a.uplinkName())

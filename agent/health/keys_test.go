@@ -32,8 +32,6 @@ func (s *reportingSite) IsStandalone() bool                      { return false 
 func (s *reportingSite) Agreed() *metadata.Image                 { return s.image }
 func (s *reportingSite) Registration() (metadata.NodeID, uint64) { return 1, s.incarnation }
 
-func (s *reportingSite) AwaitUp(context.Context) error { return nil }
-
 func (s *reportingSite) Post(_ context.Context, _, key string, value []byte) error {
 	s.rows[key] = true
 	if value == nil {

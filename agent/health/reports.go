@@ -132,18 +132,6 @@ func (r *Reports) SendFirst() {
 	}
 }
 
-// SendFirstWhenUp calls SendFirst as soon as the uplink is up, if this gateway has never reported. Should the uplink fail
-// before the next check, the upstream would have records of a site that the fleet view does not know. Start it once the gateway
-// is ready, or that report would warn about its start. It returns nil when ctx is canceled.
-func (r *Reports) SendFirstWhenUp(ctx context.Context) error {
-	isUnknown := r.cfg.Poster != nil && len(r.postedKeys()) == 0
-	if isUnknown && r.cfg.Poster.AwaitUp(ctx) == nil {
-		r.SendFirst()
-	}
-	<-ctx.Done()
-	return nil
-}
-
 // SkipLast suppresses the final report at shutdown. There is no time for it after a power failure.
 func (r *Reports) SkipLast() { r.skipLast.Store(true) }
 

@@ -1,7 +1,6 @@
 package health
 
 import (
-	"context"
 	"encoding/json"
 	"log/slog"
 	"slices"
@@ -178,30 +177,5 @@ func TestReportHistory(t *testing.T) {
 	known := slices.DeleteFunc(h.Records, func(n *int64) bool { return n == nil })
 	if len(known) < 7 || *known[0] > 4 || *known[len(known)-1] < 34 {
 		t.Errorf("the history after a restart has %d points: %+v", len(known), h)
-	}
-}
-
-// lateUplink is a Poster whose uplink comes up after a minute.
-type lateUplink struct{ drain.Poster }
-
-func (lateUplink) AwaitUp(context.Context) error {
-	time.Sleep(time.Minute)
-	return nil
-}
-
-func TestFirstReportIsDueWithTheUplink(t *testing.T) {
-	cfg := newReporter(t).cfg
-	cfg.Poster = lateUplink{}
-	for _, want := range []time.Duration{time.Minute, time.Hour} { // after a restart, the upstream knows the gateway
-		synctest.Test(t, func(t *testing.T) {
-			r := &Reports{cfg: &cfg, urgent: make(chan struct{}, 1)}
-			began := time.Now()
-			go r.SendFirstWhenUp(t.Context())
-			r.await(t.Context(), time.Hour)
-			if waited := time.Since(began); waited != want {
-				t.Errorf("the first report is due after %v, want %v", waited, want)
-			}
-		})
-		(&Reports{cfg: &cfg}).rememberKey("a/g@1")
 	}
 }

@@ -98,8 +98,6 @@ type Poster interface {
 	//
 	// For Kafka, stream is used as the topic name, regardless of the sink's topic template.
 	Post(ctx context.Context, stream, key string, value []byte) error
-	// AwaitUp waits until the uplink is up. It returns ctx.Err() if ctx is canceled first.
-	AwaitUp(ctx context.Context) error
 }
 
 // OpenOptions holds the options for Sink.Open.

@@ -28,12 +28,6 @@ var postSettings = []kafka.Setting{
 	{Name: "segment.ms", Value: "14400000"},
 }
 
-// AwaitUp implements [drain.Poster].
-func (s *Sink) AwaitUp(ctx context.Context) error {
-	_, err := s.uplink.Await(ctx)
-	return err
-}
-
 // Post implements [drain.Poster]. The topic should be compacted, and is created that way. Post needs no
 // producer ID, because duplicates of the value are allowed. Use [drain.KindOf] to classify its errors.
 func (s *Sink) Post(ctx context.Context, topic, key string, value []byte) error {

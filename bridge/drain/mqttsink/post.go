@@ -52,12 +52,6 @@ func (p *posts) stop() {
 	p.reading.Wait()
 }
 
-// AwaitUp implements [drain.Poster].
-func (s *Sink) AwaitUp(ctx context.Context) error {
-	_, err := s.uplink.Await(ctx)
-	return err
-}
-
 // Post implements [drain.Poster]. The value becomes the retained message of the topic prefix + stream + "/" +
 // key, so subscribers receive the latest one immediately.
 //
