@@ -15,7 +15,7 @@ import (
 // makes it on the client's behalf (MQTT 5, section 4.5), and the client receives the retained messages too.
 //
 // Most firmware subscribes once after it connects, and ignores the SUBACK. Making it reconnect would not be enough: some
-// clients don't subscribe again, or only if they have no session, and the former would lose their other subscriptions.
+// clients subscribe again only if they have no session. Others never do, and would lose their other subscriptions.
 
 // deniedSubscriptions are the subscriptions of a connection that wait for permission.
 type deniedSubscriptions struct {
