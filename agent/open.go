@@ -224,6 +224,7 @@ func (a *Agent) openRollouts() error {
 		Hangups:   a.process.Hangups,
 		Store:     a.store,
 		Site:      a.site,
+		Users:     a.access.Users,
 		Preview:   &check.Preview{Running: &a.config, Records: a.tailSource(), Upstream: a.upstream, Site: a.site, Sessions: a.sessions, Users: a.access.KnownUsers},
 		Time:      a.time,
 		Audit:     a.audit,

@@ -274,7 +274,9 @@ type SiteConfigState struct {
 	Inherited  bool                  `json:"inherited,omitempty"` // the revision predates the site, and the other gateways lack it
 	Ignored    []string              `json:"ignored,omitempty"`   // options that this version does not know
 	Rejected   *configdata.Rejection `json:"rejected,omitempty"`
-	Changes    []configdata.Outcome  `json:"changes,omitempty"` // the last change through Kafka whose rollout started, and any later one that was rejected
+	Changes    []configdata.Outcome  `json:"changes,omitempty"` // the latest changes to the site config, oldest first
+
+	UserChanges []configdata.Outcome `json:"user_changes,omitempty"` // the latest changes to users that came through Kafka, oldest first
 }
 
 // These parts of a Document come from the engines.

@@ -54,6 +54,7 @@ func (d *Document) WithoutDevices() *Document {
 	d.SiteConfig = edited(d.SiteConfig, func(c *SiteConfigState) {
 		c.Rejected = edited(c.Rejected, func(r *configdata.Rejection) { redact(&r.Reason) })
 		c.Changes = allEdited(c.Changes, redactOutcome)
+		c.UserChanges = allEdited(c.UserChanges, redactOutcome)
 	})
 	if namesTopics(d.Uplink.Kind) {
 		redact(&d.Uplink.LastError, &d.Uplink.Drops)
@@ -67,6 +68,7 @@ func (r *Report) WithoutDevices() *Report {
 	r = new(*r)
 	r.Warnings = redactWarnings(r.Warnings, r.Upstream)
 	r.Changes = allEdited(r.Changes, redactOutcome)
+	r.UserChanges = allEdited(r.UserChanges, redactOutcome)
 	return r
 }
 

@@ -75,7 +75,8 @@ type Report struct {
 	DiskLifeUsed      *float64 `json:"disk_life_used_percent,omitempty"` // percent; nil if the disk does not report it
 	Celsius           *float64 `json:"celsius,omitempty"`                // of the hottest sensor; nil without a sensor
 
-	Changes []configdata.Outcome `json:"config_changes,omitempty"` // as in SiteConfigState
+	Changes     []configdata.Outcome `json:"config_changes,omitempty"` // as in SiteConfigState
+	UserChanges []configdata.Outcome `json:"user_changes,omitempty"`   // likewise
 
 	Warnings     []ActiveWarning `json:"warnings"`                // most severe first, each with its hint; at most MaxReportWarnings
 	MoreWarnings int             `json:"more_warnings,omitempty"` // number of warnings omitted

@@ -39,6 +39,9 @@ const (
 // of a large one, and then new records as they arrive. It needs only read permission on that topic. It is
 // safe for concurrent use, except that only one call to Load or Follow may run at a time.
 type Reader struct {
+	// Sent returns the changes that sites are waiting for. It may be nil. Set it before the first call to a method.
+	Sent func() []Sent
+
 	config kafka.Config
 	client *kafka.Client
 	topic  string

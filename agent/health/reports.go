@@ -177,7 +177,7 @@ func (r *Reports) check(d *api.Document) {
 }
 
 // fingerprintOf returns a string that changes whenever a report is due. It covers the doubts, the codes of the
-// active warnings, whether any of them is holding up records, the outcomes of config changes made via the upstream, and
+// active warnings, whether any of them is holding up records, the outcomes of changes to the config and the users, and
 // whether the uplink is up. While the uplink is up, it also includes the gateway's ID, which changes when its
 // site forms: without a new report, the upstream would not know that the gateway is a member. Nor would
 // `cistern verify` know about new topics and omissions.
@@ -194,7 +194,7 @@ func fingerprintOf(d *api.Document) string {
 		fingerprint.WriteString(string(doubt.Cause) + " ")
 	}
 	if d.SiteConfig != nil {
-		fmt.Fprint(&fingerprint, d.SiteConfig.Changes)
+		fmt.Fprint(&fingerprint, d.SiteConfig.Changes, d.SiteConfig.UserChanges)
 	}
 	if d.Uplink.State == status.UplinkUp {
 		fingerprint.WriteString(status.UplinkUp + d.Gateway.ID)

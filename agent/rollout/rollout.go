@@ -14,6 +14,7 @@ import (
 	"cistern/agent/admin/audit"
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/bridge/auth/users"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 )
@@ -28,6 +29,7 @@ type Gateway struct {
 
 	Store   *segstore.Store
 	Site    Site
+	Users   *users.Store
 	Preview Preview
 	Time    Timekeeper
 	Audit   AuditLog

@@ -2036,6 +2036,11 @@ components:
         upstream:
           description: as in status.Uplink.Kind
           type: string
+        user_changes:
+          description: likewise
+          items:
+            $ref: '#/components/schemas/configdata.Outcome'
+          type: array
         version:
           description: '`2`'
           format: int64
@@ -2280,7 +2285,7 @@ components:
       description: SiteConfigState is the state of the site config on a gateway.
       properties:
         changes:
-          description: the last change through Kafka whose rollout started, and any later one that was rejected
+          description: the latest changes to the site config, oldest first
           items:
             $ref: '#/components/schemas/configdata.Outcome'
           type: array
@@ -2301,6 +2306,11 @@ components:
         rolling_out:
           description: the revision is not committed yet
           type: boolean
+        user_changes:
+          description: the latest changes to users that came through Kafka, oldest first
+          items:
+            $ref: '#/components/schemas/configdata.Outcome'
+          type: array
       required:
         - revision
         - rolling_out
@@ -2934,8 +2944,11 @@ components:
         - env
       type: object
     configdata.Outcome:
-      description: Outcome is the state of a Change at its site.
+      description: Outcome is the state of a change to the site config, or to the users, at its site.
       properties:
+        label:
+          description: the same at all sites that were sent the change
+          type: string
         reason:
           type: string
         revision:

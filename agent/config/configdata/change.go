@@ -86,12 +86,18 @@ func (d *Document) Has(c *Change) bool {
 	return d != nil && d.Derived != nil && slices.ContainsFunc(d.Derived.Changes, func(x Change) bool { return x.Signature == c.Signature })
 }
 
-// Outcome is the state of a Change at its site.
+// Outcome is the state of a change to the site config, or to the users, at its site.
+//
+// Its JSON is stored in the site's table.
 type Outcome struct {
 	Revision int64  `json:"revision"`
+	Label    string `json:"label,omitempty"` // the same at all sites that were sent the change
 	State    string `json:"state"`
 	Reason   string `json:"reason,omitempty"`
 }
+
+// MaxOutcomes is how many changes to its config a site remembers, and how many to its users. Each report has them all.
+const MaxOutcomes = 4
 
 // Values of Outcome.State.
 const (

@@ -100,7 +100,7 @@ func (s *Site) Outcome() *Outcome {
 	case s.Pending() != nil:
 		return &Outcome{Revision: p.Revision, State: RollingOut}
 	}
-	return &Outcome{s.Proposed.Revision, RolledBack, s.Canceled.Reason}
+	return &Outcome{Revision: s.Proposed.Revision, State: RolledBack, Reason: s.Canceled.Reason}
 }
 
 // isFinal reports whether the gateway has stopped retrying d. A committed document is tried several times,

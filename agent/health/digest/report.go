@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
+	"cistern/agent/config/configdata"
 	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
@@ -46,9 +47,9 @@ func NewReport(d *api.Document, next time.Duration) *api.Report {
 	r.Left = d.Site.Names(func(m *api.Member) bool { return m.State == api.MemberLeft })
 	r.Unreachable = d.Site.Names((*api.Member).IsDead)
 	addBoard(r, d.Board)
-	for _, o := range cmp.Or(d.SiteConfig, new(api.SiteConfigState)).Changes {
-		o.Reason = human.Shorten(o.Reason, api.MaxReportDetail)
-		r.Changes = append(r.Changes, o)
+	if c := d.SiteConfig; c != nil {
+		r.Changes = withShortReasons(c.Changes)
+		r.UserChanges = withShortReasons(c.UserChanges)
 	}
 	all := d.Warnings()
 	r.Warnings = slices.Clone(all[:min(len(all), api.MaxReportWarnings)])
@@ -201,3 +202,11 @@ func roundRate(r float64) float64 { return math.Round(r*10) / 10 }
 
 // isSiteOnlyData reports whether the stream holds device messages that are never sent upstream.
 func isSiteOnlyData(s *api.Stream) bool { return s.SiteOnly && !metadata.IsReserved(s.Name) }
+
+func withShortReasons(outcomes []configdata.Outcome) (short []configdata.Outcome) {
+	for _, o := range outcomes {
+		o.Reason = human.Shorten(o.Reason, api.MaxReportDetail)
+		short = append(short, o)
+	}
+	return short
+}
