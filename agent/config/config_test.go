@@ -276,8 +276,8 @@ func TestDownlinkErrors(t *testing.T) {
 	const named, kafka = "[gateway]\nsite = 'plant-7'\n", "[uplink.kafka]\nbrokers = ['kafka:9092']\n"
 	const upstream, down = named + kafka, "[downlink]\ntopic = 'commands.{site}'\n"
 	checkErrors(t, map[string]errorCase{
-		"no upstream":        {named + down, `f:4:1: downlink.topic: needs a Kafka cluster`},
-		"MQTT upstream":      {named + "[uplink.mqtt]\nurl = 'mqtt://h'\n" + down, `needs Kafka as the upstream`},
+		"no upstream":        {named + down + "allow = ['#']", `f:4:1: downlink.topic: needs a Kafka cluster`},
+		"MQTT upstream":      {named + "[uplink.mqtt]\nurl = 'mqtt://h'\n" + down + "allow = ['#']", `needs Kafka as the upstream`},
 		"no site name":       {kafka + down, `gateway.site: is "default", the name of every unnamed site`},
 		"receipts' topic":    {upstream + "[downlink]\ntopic = 'cistern-receipts.{site}'", `named like a status report or delivery receipt topic`},
 		"no topic":           {upstream + "[downlink]\nallow = ['#']", `downlink.allow: has no effect without the Kafka topic`},
@@ -288,6 +288,26 @@ func TestDownlinkErrors(t *testing.T) {
 		"partitions":         {upstream + "[downlink]\ntopic = 'o'\n[[stream]]\nname = 'cistern-commands'\npartitions = 2", `have one partition`},
 		"route":              {"[[stream]]\nname = 'cistern-commands'\n[[mqtt.route]]\nfilter = '#'\nstream = 'cistern-commands'", `only [downlink] writes to this stream`},
 	})
+}
+
+// A card has the section from the start, whichever upstream it gets.
+func TestDownlinkWithoutCommandsWaitsForKafka(t *testing.T) {
+	const card = "[gateway]\nsite = 'plant-7'\n[downlink]\ntopic = 'commands.{site}'\nallow = []\n"
+	for upstream, wantActive := range map[string]bool{
+		"[uplink.kafka]\nbrokers = []":             false,
+		"[uplink.mqtt]\nurl = 'mqtt://h'":          false,
+		"[uplink.kafka]\nbrokers = ['kafka:9092']": true,
+	} {
+		c, err := Parse("f", []byte(card+upstream))
+		if err != nil {
+			t.Fatalf("%s: %v", upstream, err)
+		}
+		hasTopic := c.Downlink.Topic != ""
+		_, hasStream := c.Stream("cistern-receipts")
+		if hasTopic != wantActive || hasStream != wantActive {
+			t.Errorf("%s: has a topic: %t, has the streams: %t; want %t", upstream, hasTopic, hasStream, wantActive)
+		}
+	}
 }
 
 func TestByteOrderMarkIsIgnored(t *testing.T) {

@@ -339,6 +339,10 @@ func (d *document) validateDownlink(c *Config) {
 		d.require(len(down.Allow) == 0, "downlink.allow", example, "has no effect without the Kafka topic")
 		return
 	}
+	if len(down.Allow) == 0 && c.Uplink.Upstream() != UpstreamKafka {
+		down.Topic = "" // no device expects commands, so the section can wait for the day that the site gets Kafka
+		return
+	}
 	switch c.Uplink.Upstream() {
 	case UpstreamNone:
 		d.fail("downlink.topic", "set brokers in [uplink.kafka]", "needs a Kafka cluster to read from")
