@@ -84,6 +84,7 @@ type Stream struct {
 	Lane         string      `json:"lane"`
 	SiteOnly     bool        `json:"site_only,omitempty"`   // its records are never sent upstream
 	Undeclared   bool        `json:"undeclared,omitempty"`  // no config has it, so it is retired once it is drained
+	Internal     bool        `json:"internal,omitempty"`    // a stream of a [downlink] that allows no commands for devices; it counts as no backlog
 	Dropped      int64       `json:"records_dropped"`       // deleted by retention before they were drained
 	Lost         int64       `json:"records_lost"`          // lost by the disk before they were drained, with no copy on another gateway
 	DeadLettered int64       `json:"records_dead_lettered"` // total ever rejected by the upstream

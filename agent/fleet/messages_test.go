@@ -396,6 +396,13 @@ var examples = []struct {
 	{"commands wait", standalone, func(s state) {
 		*s.Downlink = status.Downlink{FailingSeconds: 30, Error: "no permission", StalledSeconds: 30, Stalled: "the disk is full", AwaitsTime: true}
 	}},
+	{"a card may not use its command topic", standalone, func(s state) {
+		*s.Downlink = status.Downlink{RequestsOnly: true, FailingSeconds: 30, Error: "no permission to read its topic"}
+		s.Uplink.Fallbacks = []status.Fallback{{Name: drain.NoCommandOffset, Detail: "the cluster does not keep the site's offset: no permission to use its group"}}
+		denied := status.FlowStatus{State: status.DrainStopped, Reason: "no permission to write to its topic", Lag: 1}
+		s.Streams = append(s.Streams, api.Stream{Name: metadata.ReceiptsStream, Internal: true,
+			Partitions: []api.Partition{{PartitionDrain: status.PartitionDrain{State: denied.State, Reason: denied.Reason, Flows: []status.FlowStatus{denied}}}}})
+	}},
 	{"commands fail", standalone, func(s state) {
 		*s.Downlink = status.Downlink{LastGap: &status.DownlinkEvent{Text: "retention deleted 2 commands before the site could deliver them"},
 			LastHeldBack: &status.DownlinkEvent{Text: "3 commands so far"}, LastRejection: &status.DownlinkEvent{Text: `"valve/set": its topic is not allowed`},

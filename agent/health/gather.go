@@ -47,7 +47,9 @@ func (r *Reporter) Status() *api.Document {
 	d.AuditError = r.cfg.Audit.Problem()
 	d.Board = r.describeBoard()
 	d.SiteConfig = r.cfg.Rollouts.Describe()
-	d.Downlink = r.cfg.Downlink.Status()
+	if d.Downlink = r.cfg.Downlink.Status(); d.Downlink != nil {
+		d.Downlink.RequestsOnly = len(r.config.Downlink.Allow) == 0
+	}
 	d.Storage.Forecast = r.forecast(d)
 	offline, _ := r.cfg.Roster.Missing(0)
 	d.MQTT.DevicesOffline = int64(offline)

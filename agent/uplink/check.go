@@ -54,8 +54,12 @@ func Try(ctx context.Context, c *config.Config, store *segstore.Store) (prefligh
 	switch sink := sink.(type) {
 	case *kafkasink.Sink:
 		needs := kafkasink.Needs{Commands: kafkasource.NewTopic(commands), CommandGroup: commandGroup(site), ViaProxy: viaProxy, LiveFirst: liveFirst}
+		needs.RequestsOnly = o.isForRequestsOnly()
 		seen := map[string]bool{}
 		for _, s := range o.config.Streams {
+			if o.isInternal(s.Name) {
+				continue
+			}
 			if topic := o.config.TopicOf(s); topic != "" && !seen[topic] {
 				seen[topic] = true
 				needs.Streams = append(needs.Streams, s.Name)

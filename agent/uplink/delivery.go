@@ -30,7 +30,9 @@ func (u *Upstream) delivery(d *api.Document, now time.Time) api.Delivery {
 	bytes := 0
 	for _, log := range u.store.Logs() {
 		isDrained := u.isForUpstream(log)
-		if log.EndOffset() == 0 || metadata.IsTable(log.Partition().Stream) {
+		stream := log.Partition().Stream
+		isBookkeeping := metadata.IsTable(stream) || u.isInternal(stream)
+		if log.EndOffset() == 0 || isBookkeeping {
 			continue
 		}
 		if oldest := u.oldestUndrained(log, now); isDrained && oldest.Before(upTo) {

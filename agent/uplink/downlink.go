@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/bridge/downlink"
 	"cistern/bridge/downlink/kafkasource"
 	"cistern/bridge/drain/kafkasink"
@@ -13,7 +14,8 @@ import (
 
 // commandWait is how long the upstream holds a request for commands. It responds as soon as it has one, and TCP
 // keep-alive probes keep the path open meanwhile, so a shorter wait would only cost bytes. They end at a proxy, though.
-const commandWait, proxiedCommandWait = 145 * time.Second, 50 * time.Second
+// The wait ends just before the fifth probe, and well within the ten minutes after which Kafka closes a quiet connection.
+const commandWait, proxiedCommandWait = 260 * time.Second, 50 * time.Second
 
 // CommandSource returns a reader for commands from upstream, or nil if there is no [downlink] section. It
 // does not connect yet.
@@ -26,7 +28,7 @@ func (u *Upstream) CommandSource() (downlink.Source, error) {
 	}
 	c, err := u.kafkaConfig()
 	source := &kafkasource.Source{Client: sink.Client(), ClientConfig: c.Client, Topic: topic, Group: commandGroup(site), SiteID: u.siteID, Fallbacks: sink.Fallbacks(),
-		Wait: commandWait, Logger: u.log}
+		Wait: commandWait, IsOptional: u.isForRequestsOnly(), Logger: u.log}
 	if u.network.Proxy != nil {
 		source.Wait = proxiedCommandWait
 	}
@@ -34,6 +36,32 @@ func (u *Upstream) CommandSource() (downlink.Source, error) {
 		source.CreateTopic = sink.CreateTopic
 	}
 	return source, err
+}
+
+// isForRequestsOnly reports whether the site reads a command topic, but allows no commands for devices. That is the
+// default of an SD card, whose Kafka user may lack the permissions for it, so nothing else may depend on it.
+func (u *Upstream) isForRequestsOnly() bool {
+	return u.config.Downlink.Topic != "" && len(u.config.Downlink.Allow) == 0
+}
+
+// isInternal implements api.Stream.Internal.
+func (u *Upstream) isInternal(stream string) bool {
+	return u.isForRequestsOnly() && metadata.IsDownlink(metadata.Origin(stream))
+}
+
+// markInternal marks the internal streams, and leaves them out of the backlog. The reports repeat what their receipts say.
+func (u *Upstream) markInternal(streams []api.Stream) {
+	none := api.Backlog{OldestSeconds: -1}
+	for i := range streams {
+		s := &streams[i]
+		if s.Internal = u.isInternal(s.Name); !s.Internal {
+			continue
+		}
+		s.Backlog = none
+		for n := range s.Partitions {
+			s.Partitions[n].Backlog = none
+		}
+	}
 }
 
 // siteID implements kafkasource.Source.SiteID.

@@ -16,6 +16,7 @@ import (
 // Describe adds the uplink, the streams with their backlog, and the kept records to d.
 func (u *Upstream) Describe(d *api.Document) {
 	d.Uplink, d.Streams = u.uplinkStatus()
+	u.markInternal(d.Streams)
 	d.PossibleDuplicates = drain.LoadPossibleDuplicates(notes{u.store})
 	d.Restamped = drain.LoadRestamped(notes{u.store})
 	u.cfg.Kept.Describe(d)

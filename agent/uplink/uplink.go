@@ -314,6 +314,9 @@ func (u *Upstream) drainConfig() drain.Config {
 	if u.config.Uplink.Order == config.OrderLiveFirst {
 		c.Order = drain.OrderLiveFirst
 	}
+	if u.isForRequestsOnly() {
+		c.OptionalStream = metadata.ReceiptsStream
+	}
 	return c
 }
 

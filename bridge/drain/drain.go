@@ -43,6 +43,9 @@ type Config struct {
 	// IsUndeclared reports whether a stream has been removed from the config. Its backlog is still sent, but
 	// without one its flows don't contact the upstream. It may be nil.
 	IsUndeclared func(stream string) bool
+	// OptionalStream names a stream that the upstream may deny for the life of the site, or is "". That is not logged as
+	// an error, and the attempts slow down to one per StoppedRetry.
+	OptionalStream string
 	// Address is a hash of the Kafka cluster's configured address, or 0. It tells a cluster that was replaced from a
 	// switch to another one.
 	Address uint32

@@ -172,6 +172,8 @@ func (f *flow) setState(state, reason string) {
 		return
 	case reason == "" || reason == f.logged:
 		return
+	case state == status.DrainStopped && f.isOptional():
+		f.logger.Info("drain stopped", "flow", f.kind, "reason", reason)
 	case state == status.DrainStopped:
 		f.logger.Error("drain stopped", "flow", f.kind, "reason", reason)
 	case state == status.DrainRetrying:
@@ -323,6 +325,7 @@ type flow struct {
 	seqErrors   sequenceErrors
 	suspects    Range // contains at least one rejected record; see attempt.handleRejection
 	rejectedRun rejectedRun
+	deniedDelay time.Duration // the last delay of Config.OptionalStream
 	sizing      sizing
 	unacked     batchBoundaries
 	lingerUntil time.Time // when Config.Linger expires for the oldest pending record; zero if none is lingering
@@ -556,6 +559,8 @@ func (f *flow) checkPosition(before Cursor) error {
 	return nil
 }
 
+func (f *flow) isOptional() bool { return f.id.Stream == f.d.cfg.OptionalStream }
+
 // planRetry records a failed attempt and returns how long to wait before the next one.
 func (f *flow) planRetry(err error) time.Duration {
 	switch kind := KindOf(err); kind {
@@ -567,6 +572,10 @@ func (f *flow) planRetry(err error) time.Duration {
 		}
 	case Denied:
 		f.setState(status.DrainStopped, reasonText(err))
+		if f.isOptional() {
+			f.deniedDelay = min(max(2*f.deniedDelay, DeniedRetry), StoppedRetry)
+			return f.deniedDelay
+		}
 		return f.rejectedRun.delay()
 	}
 	f.setState(status.DrainRetrying, reasonText(err))

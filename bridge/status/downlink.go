@@ -10,6 +10,7 @@ type Downlink struct {
 	LastGap       *DownlinkEvent `json:"last_gap,omitempty"`
 
 	// State of this gateway.
+	RequestsOnly   bool    `json:"requests_only,omitempty"` // it allows no commands for devices, only admin requests
 	Reading        bool    `json:"reading"`
 	Error          string  `json:"error,omitempty"` // why it is not reading even though it is its turn
 	FailingSeconds float64 `json:"failing_seconds,omitempty"`

@@ -2537,6 +2537,9 @@ components:
       properties:
         backlog:
           $ref: '#/components/schemas/Backlog'
+        internal:
+          description: a stream of a [downlink] that allows no commands for devices; it counts as no backlog
+          type: boolean
         lane:
           type: string
         name:
@@ -3733,6 +3736,9 @@ components:
         fix:
           description: always set if `result` is Failed; commands are in backquotes
           type: string
+        note:
+          description: '`note` marks a Warning about a feature that no record and no device depends on. It is not a `result`, because earlier versions reject those that they don''t know.'
+          type: boolean
         result:
           description: '"ok", "unknown", "warning" or "failed"'
           type: string
@@ -4134,11 +4140,13 @@ components:
           format: int64
           type: integer
         reading:
-          description: State of this gateway.
           type: boolean
         rejected:
           format: int64
           type: integer
+        requests_only:
+          description: it allows no commands for devices, only admin requests
+          type: boolean
         stalled:
           description: the write that has been waiting longest, if any
           type: string

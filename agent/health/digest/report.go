@@ -75,7 +75,7 @@ func addStreams(r *api.Report, d *api.Document) {
 		if isSiteOnlyData(s) && len(r.SiteOnly) < api.MaxReportStreams {
 			r.SiteOnly = append(r.SiteOnly, s.Name)
 		}
-		if s.SiteOnly {
+		if s.SiteOnly || s.Internal {
 			continue
 		}
 		backlog.OldestSeconds = math.Trunc(backlog.OldestSeconds)
@@ -201,7 +201,7 @@ func addBoard(r *api.Report, b *api.Board) {
 func roundRate(r float64) float64 { return math.Round(r*10) / 10 }
 
 // isSiteOnlyData reports whether the stream holds device messages that are never sent upstream.
-func isSiteOnlyData(s *api.Stream) bool { return s.SiteOnly && !metadata.IsReserved(s.Name) }
+func isSiteOnlyData(s *api.Stream) bool { return s.SiteOnly && s.IsClientStream() }
 
 func withShortReasons(outcomes []configdata.Outcome) (short []configdata.Outcome) {
 	for _, o := range outcomes {

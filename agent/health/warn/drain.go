@@ -111,8 +111,14 @@ func (c *check) checkDrain() {
 			}
 			flow.update(&f, now, up, maybeSlow)
 			stalls[key] = flow
-			if flow.stopped {
-				stopped.Add(name, cmp.Or(f.Reason, "Kafka does not respond to the requests that precede the first record; if it has a quota for this gateway, raise it"))
+			if !flow.stopped {
+				continue
+			}
+			reason := cmp.Or(f.Reason, "Kafka does not respond to the requests that precede the first record; if it has a quota for this gateway, raise it")
+			if s.Internal {
+				c.raise(api.UpstreamAdvice, "Changes through Kafka get no receipt: %s.", reason)
+			} else {
+				stopped.Add(name, reason)
 			}
 		}
 	}

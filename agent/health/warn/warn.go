@@ -6,6 +6,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config/configdata"
+	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/status"
 	"cistern/gossip/base/human"
@@ -27,6 +28,7 @@ func (c *check) checkAll() {
 	c.checkDoubts()
 	c.checkIncidents()
 	c.checkBoard()
+	c.checkRequests() // before other advice, of which a summary shows only the first
 	c.checkUplink()
 	c.checkDrain()
 	c.checkPacing()
@@ -125,9 +127,26 @@ func (c *check) checkBridge(b *api.Bridge) {
 // commandsStalledSeconds is longer than a leader change takes, on site or upstream.
 const commandsStalledSeconds = 20
 
+// cannotReadCommands reports whether reading the command topic keeps failing although the upstream is reachable.
+func (c *check) cannotReadCommands() bool {
+	return c.Downlink != nil && c.Downlink.FailingSeconds >= commandsStalledSeconds && c.Uplink.State == status.UplinkUp
+}
+
+// checkRequests covers a [downlink] that is only for admin requests. Every SD card has one, so what the upstream does
+// not provide for it is advice. checkDrain covers its receipts.
+func (c *check) checkRequests() {
+	if c.Downlink == nil || !c.Downlink.RequestsOnly {
+		return
+	}
+	c.when(c.cannotReadCommands(), api.UpstreamAdvice, "The site can't be managed through Kafka: %s.", c.Downlink.Error)
+	for _, f := range c.Uplink.Fallbacks {
+		c.when(f.Name == drain.NoCommandOffset, api.UpstreamAdvice, "%s.", human.Capitalize(f.Detail))
+	}
+}
+
 func (c *check) checkCommands() {
 	s := cmp.Or(c.Downlink, new(status.Downlink))
-	c.when(s.FailingSeconds >= commandsStalledSeconds && c.Uplink.State == status.UplinkUp, api.CommandsStalled, "They can't be read from Kafka: %s.", s.Error)
+	c.when(c.cannotReadCommands() && !s.RequestsOnly, api.CommandsStalled, "They can't be read from Kafka: %s.", s.Error)
 	c.when(s.StalledSeconds >= commandsStalledSeconds, api.CommandsStalled, "They or their receipts can't be processed: %s.", s.Stalled)
 	c.when(s.AwaitsTime, api.CommandsStalled, "The time is unknown, so they may have expired. Restore the uplink, or set the clock.")
 	c.when(s.NameConflict, api.SiteConflict, "In the last hour, another site has also read the commands for %q. Change site in [gateway] at one of them.", c.Gateway.Site)

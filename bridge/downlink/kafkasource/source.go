@@ -36,6 +36,11 @@ type Source struct {
 
 	Wait   time.Duration // maximum wait of a long poll
 	Logger *slog.Logger
+	// IsOptional means that no device waits for commands. A cluster that rejects the source is then asked less and
+	// less often, since that may last for the life of the site.
+	IsOptional bool
+
+	rejection rejection
 }
 
 const (
@@ -88,9 +93,14 @@ type session struct {
 }
 
 // Read implements [downlink.Source]. Errors come from the inbox, the network or the cluster, and include a
-// hint if the topic is missing or access is denied.
+// hint if the topic is missing or access is denied. Only one call may run at a time.
 func (s *Source) Read(ctx context.Context, in *downlink.Inbox) error {
-	return s.withHint(s.newSession(in).run(ctx))
+	err := s.rejection.await(ctx)
+	if err == nil {
+		err = s.newSession(in).run(ctx)
+	}
+	s.rejection.record(err, s.IsOptional)
+	return s.withHint(err)
 }
 
 func (s *Source) newSession(in *downlink.Inbox) *session {
@@ -101,6 +111,9 @@ func (s *Source) newSession(in *downlink.Inbox) *session {
 func (s *session) run(ctx context.Context) error {
 	topic, err := s.openTopic(ctx)
 	if err != nil {
+		return err
+	}
+	if err := s.checkStillDenied(ctx, topic); err != nil {
 		return err
 	}
 	pollers, positions := map[int32]*kafka.Poller{}, map[int32]map[int32]*position{} // by leader
@@ -396,6 +409,10 @@ func (s *session) recordGroupResult(err error) {
 func (s *Source) withHint(err error) error {
 	user, principal := s.ClientConfig.Principal()
 	server := " --bootstrap-server " + s.ClientConfig.Brokers[0]
+	topicFlags := "--topic " + s.Topic
+	if s.CreateTopic != nil { // Kafka does not reveal whether the topic exists
+		topicFlags = "--operation Create " + topicFlags
+	}
 	allow := func(resource string) string {
 		return s.ClientConfig.PermissionHint("`kafka-acls.sh" + server + " --add --allow-principal " + principal + " --operation Read " + resource + "`")
 	}
@@ -404,7 +421,7 @@ func (s *Source) withHint(err error) error {
 		return fmt.Errorf("the Kafka cluster has no topic %q (%w): `kafka-topics.sh%s --create --topic %s --partitions 1 --config %s`",
 			s.Topic, err, server, s.Topic, topicSettings[0])
 	case errors.Is(err, kerr.TopicAuthorizationFailed):
-		return fmt.Errorf("no permission to read topic %q in Kafka for %s: %s", s.Topic, user, allow("--topic "+s.Topic))
+		return fmt.Errorf("no permission to read topic %q in Kafka for %s: %s", s.Topic, user, allow(topicFlags))
 	case errors.Is(err, kerr.GroupAuthorizationFailed):
 		return fmt.Errorf("no permission to use group %q in Kafka for %s: %s", s.Group, user, allow("--group "+s.Group))
 	}

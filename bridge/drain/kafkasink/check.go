@@ -29,6 +29,9 @@ type Needs struct {
 	StatusTopic  string         // for Post; empty if the gateway sends no reports
 	Commands     kafka.NewTopic // Name is empty if the gateway reads no commands
 	CommandGroup string
+	// RequestsOnly means that the commands can only be admin requests. What they lack is then only a note, and Streams
+	// must omit their receipts.
+	RequestsOnly bool
 	ViaProxy     bool // Config.Client.Dial uses a proxy
 	LiveFirst    bool // the drain uses drain.OrderLiveFirst
 }
@@ -270,7 +273,11 @@ func (c *checker) checkGroups(ctx context.Context) (findings []preflight.Finding
 		findings = append(findings, f)
 	}
 	if c.needs.Commands.Name != "" {
-		findings = append(findings, c.checkGroup(ctx, c.needs.CommandGroup, "command group", "a disk that is restored from an image may repeat commands"))
+		f := c.checkGroup(ctx, c.needs.CommandGroup, "command group", "a disk that is restored from an image may repeat commands")
+		if c.needs.RequestsOnly {
+			f = f.AsNote()
+		}
+		findings = append(findings, f)
 	}
 	return findings
 }

@@ -255,6 +255,34 @@ func TestCheckPermissions(t *testing.T) {
 	}
 }
 
+// What only admin requests need is a note with a fix, and leaves the guarantee alone.
+func TestCheckOnlyNotesWhatRequestsLack(t *testing.T) {
+	run(t, "", func(t *testing.T) {
+		records := kfake.ACL{Resource: kmsg.ACLResourceTypeTopic, Name: "t", Pattern: kmsg.ACLResourcePatternTypeLiteral, Operation: kmsg.ACLOperationAll, Allow: true}
+		leases := kfake.ACL{Resource: kmsg.ACLResourceTypeGroup, Name: groupPrefix + "flow/", Pattern: kmsg.ACLResourcePatternTypePrefixed, Operation: kmsg.ACLOperationRead, Allow: true}
+		c := fakeUpstream(t, kfake.EnableSASL(), kfake.EnableACLs(), kfake.User(kafka.Plain, "u", "p", records, leases))
+		login := &kafka.SASL{Mechanism: kafka.Plain, User: "u", Secret: secret("p")}
+		sink, err := New(Config{Site: "a", Client: kafka.Config{Brokers: c.seeds[:1], Dial: c.dial, SASL: login}, CreateTopics: true})
+		await.NoError(t, err)
+		r := sink.Check(t.Context(), Needs{Streams: []string{"t"}, Commands: kafka.NewTopic{Name: "commands", Partitions: 1}, CommandGroup: "cistern/commands:a", RequestsOnly: true})
+		var notes []string
+		for _, f := range r.Findings {
+			switch {
+			case f.IsNote && strings.Contains(f.Fix, "kafka-acls.sh"):
+				notes = append(notes, f.Subject)
+			case f.Result != preflight.OK:
+				t.Errorf("got %+v, want a note with a command", f)
+			}
+		}
+		if got, want := strings.Join(notes, ", "), "topic commands, topic cistern-receipts.a, command group"; got != want {
+			t.Errorf("got notes about %q, want %q", got, want)
+		}
+		if want := "exactly-once, ordered per partition."; r.Guarantee != want {
+			t.Errorf("got the guarantee %q, want %q", r.Guarantee, want)
+		}
+	})
+}
+
 func TestCheckNamesLiveFirst(t *testing.T) {
 	run(t, "", func(t *testing.T) {
 		c := fakeUpstream(t)

@@ -25,8 +25,9 @@ type permission struct {
 }
 
 var (
-	mayWrite = permission{kmsg.ACLOperationWrite, "Write"}
-	mayRead  = permission{kmsg.ACLOperationRead, "Read"}
+	mayWrite           = permission{kmsg.ACLOperationWrite, "Write"}
+	mayRead            = permission{kmsg.ACLOperationRead, "Read"}
+	mayDescribeConfigs = permission{kmsg.ACLOperationDescribeConfigs, "DescribeConfigs"}
 )
 
 const noReadCaveat = "Without Read, a gateway can't find out after a crash which records have arrived, and reports possible duplicates."
@@ -40,6 +41,7 @@ type topicCheck struct {
 	needs      []permission
 	hasRecords bool   // a topic for records, rather than for reports or commands
 	effect     string // the consequence of a failure, for topics that are not for records
+	isOptional bool   // its failures are notes
 
 	findings  []preflight.Finding
 	caveats   []string
@@ -90,10 +92,25 @@ func (c *checker) topicChecks() (all []*topicCheck) {
 	if name := c.needs.StatusTopic; name != "" {
 		add(postsTopic(name), mayWrite, "; `cistern fleet` will not show this gateway")
 	}
-	if c.needs.Commands.Name != "" {
+	switch {
+	case c.needs.RequestsOnly:
+		add(c.needs.Commands, mayRead, "; the site can't be managed through Kafka")
+		all[len(all)-1].isOptional = true
+		all = append(all, c.requestReceiptsCheck())
+	case c.needs.Commands.Name != "":
 		add(c.needs.Commands, mayRead, "; the site will get no commands")
 	}
 	return all
+}
+
+// requestReceiptsCheck returns the check for the receipts of admin requests. They are drained like records, but the
+// guarantee is not about them.
+func (c *checker) requestReceiptsCheck() *topicCheck {
+	const stream = metadata.ReceiptsStream
+	t := &topicCheck{checker: c, needs: []permission{mayWrite, mayRead, mayDescribeConfigs}, isOptional: true,
+		effect: "; changes through Kafka may get no receipt"}
+	t.topic, t.command = c.sink.newTopic(c.sink.streamTopic(stream), c.sink.template(stream), stream, 1)
+	return t
 }
 
 //go:noinline // keeps the binary small
@@ -101,7 +118,11 @@ func (t *topicCheck) add(result preflight.Result, text, fix string) {
 	if result == preflight.Failed {
 		text += t.effect
 	}
-	t.findings = append(t.findings, preflight.Finding{Result: result, Subject: "topic " + t.topic.Name, Text: text, Fix: fix})
+	f := preflight.Finding{Result: result, Subject: "topic " + t.topic.Name, Text: text, Fix: fix}
+	if t.isOptional {
+		f = f.AsNote()
+	}
+	t.findings = append(t.findings, f)
 }
 
 // fail adds the finding for an error that prevents the gateway from using the topic.

@@ -46,6 +46,18 @@ type Finding struct {
 	Subject string `json:"subject"` // such as "TLS" or "topic mqtt"
 	Text    string `json:"text"`
 	Fix     string `json:"fix,omitempty"` // always set if Result is Failed; commands are in backquotes
+	// IsNote marks a Warning about a feature that no record and no device depends on. It is not a Result, because
+	// earlier versions reject those that they don't know.
+	IsNote bool `json:"note,omitempty"`
+}
+
+// AsNote returns f as a note if it is a warning or a failure, and otherwise unchanged.
+func (f Finding) AsNote() Finding {
+	if f.Result >= Warning {
+		f.Result = Warning
+		f.IsNote = true
+	}
+	return f
 }
 
 // Report is the result of a check.

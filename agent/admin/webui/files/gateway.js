@@ -84,7 +84,7 @@ function show(d) {
     uptime: human.seconds(gateway.uptime_seconds),
     version: human.version(gateway.version),
   })
-  const streams = d.streams.filter(s => !s.name.startsWith(tables))
+  const streams = d.streams.filter(s => !s.name.startsWith(tables) && !s.internal)
   const partitions = streams.flatMap(s => s.partitions.map(p => ({...p, name: `${s.name}/${p.partition}`})))
   list(document.querySelector('#partitions tbody'), partitions, p => p.name, 'partition-row', (row, p) => showPartition(row, p, d))
 }
