@@ -321,6 +321,21 @@ func TestKafkaCanBeAddedLater(t *testing.T) {
 	expect(t, w.run("gateway-1", true, first, kafka), "on the other cards too: gateway-2", `the Kafka topic site-[0-9a-f]{8}\.mqtt\.`)
 }
 
+// Nothing but Kafka may reach a site once it is deployed.
+func TestCardIsManageableThroughKafka(t *testing.T) {
+	const advice = "can't be managed through Kafka"
+	w := newWorkstation(t)
+	drive := flash(t, "")
+	if out := w.run("gateway-1", true, drive, kafka); strings.Contains(out, advice) {
+		t.Errorf("a new site got the advice for an old one:\n%s", out)
+	}
+	expect(t, readFiles(t, filepath.Join(drive, "cistern/site"))["cistern.toml"], `(?s)\[downlink\]\ntopic = "cistern.commands.{site}"\n.*\nallow = \[\]`)
+
+	old := strings.Replace(readFiles(t, w.site)["cistern.toml"], downlinkSection, "", 1)
+	writeFiles(t, w.site, map[string]string{"cistern.toml": old})
+	expect(t, w.run("gateway-1", true, drive), advice, `\[downlink\]\n +topic = "cistern.commands.{site}"`)
+}
+
 // The real check runs against servers on loopback, whose address only the config file may have.
 func TestUpstreamCheck(t *testing.T) {
 	web := httptest.NewServer(http.NotFoundHandler())

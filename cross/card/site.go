@@ -79,6 +79,15 @@ key_file = "tls.key"
 [uplink.kafka]
 brokers = []
 topic = "` + config.SiteTopic + `"
+
+` + downlinkSection
+
+// downlinkSection lets an operator manage a site that nothing but Kafka reaches.
+const downlinkSection = `# With Kafka, the site reads changes to its config and its users from this topic.
+[downlink]
+topic = "` + config.DefaultCommandTopic + `"
+# The MQTT topics to which Kafka may send commands for devices, such as ["cmnd/#"].
+allow = []
 `
 
 // aclTemplate gives each device the topics with its name. The package has it as an example.

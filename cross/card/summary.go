@@ -73,6 +73,10 @@ func (c *command) printUpstream(conf *config.Config) {
 	case conf.Uplink.Upstream() == config.UpstreamNone:
 		c.printf("It has no upstream yet. To add one, repeat this command with Kafka's address.\n")
 	}
+	if conf.Uplink.Upstream() == config.UpstreamKafka && conf.Downlink.Topic == "" {
+		c.printf("The site can't be managed through Kafka. To allow that, add these lines to the end of %s,\n", c.site.path(config.MainFile))
+		c.printf("and prepare all of its cards again:\n    [downlink]\n    topic = %q\n", config.DefaultCommandTopic)
+	}
 }
 
 func (c *command) printRole(conf *config.Config) {

@@ -88,7 +88,11 @@ func (c *command) checkUpstream(conf config.Config) error {
 		if f.Result < preflight.Warning || f.Subject == "BBR" { // that is about this computer's kernel
 			continue
 		}
-		c.printf("Warning: %s: %s: %s\n", name, human.Printable(f.Subject), human.Printable(f.Text))
+		level := "Warning"
+		if f.IsNote {
+			level = "Note"
+		}
+		c.printf("%s: %s: %s: %s\n", level, name, human.Printable(f.Subject), human.Printable(f.Text))
 		if f.Fix != "" {
 			c.printf("  Fix: %s\n", human.Printable(f.Fix))
 		}
