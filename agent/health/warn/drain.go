@@ -116,7 +116,7 @@ func (c *check) checkDrain() {
 			}
 			reason := cmp.Or(f.Reason, "Kafka does not respond to the requests that precede the first record; if it has a quota for this gateway, raise it")
 			if s.Internal {
-				c.raise(api.UpstreamAdvice, "Changes through Kafka get no receipt: %s.", reason)
+				c.raise(api.UpstreamAdvice, "Changes through Kafka get no receipt: %s. `cistern check` lists all that the topic lacks.", reason)
 			} else {
 				stopped.Add(name, reason)
 			}
