@@ -17,6 +17,8 @@
 //   - Only doubts (api.Doubt) say that records are lost, or hold a drained site back. They come from the reports,
 //     except for one that no gateway can know: that its name used to belong to another disk. Deleting the old report
 //     dismisses that one, because `cistern dismiss` at the site could not show what it accepts.
+//   - A [Rollout] is never a [Problem], since a site that has rolled a change back works as before. It is derived from
+//     each site's last few outcomes, so it needs no history, and an old one can be unknown at a site.
 //   - The history holds per-site sums, and nothing per stream or gateway. Otherwise it would need 600 MB for
 //     100,000 gateways.
 //   - The devices and rates of a gateway that is not reporting are kept apart from the totals ([LastKnown]): its

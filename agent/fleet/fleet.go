@@ -286,6 +286,8 @@ func limitLists(r *api.Report) {
 			w.Warning, _ = trustedWarning(w) // so that all reports share the same strings
 		}
 	}
+	r.Changes = limitOutcomes(r.Changes)
+	r.UserChanges = limitOutcomes(r.UserChanges)
 	r.Unreachable = r.Unreachable[:min(len(r.Unreachable), metadata.MaxMembers)]
 	r.Left = r.Left[:min(len(r.Left), metadata.MaxMembers)]
 }
@@ -366,6 +368,7 @@ func (f *Fleet) View(now time.Time, site string, more ...Problem) View {
 	invalid := f.invalidReports(site)
 	v := NewView(now, site, all, append(more, sameName, disambiguateNames(now, all), invalid, f.unread())...)
 	v.addCompleteness(invalid.Gateways)
+	v.setRollouts(nil)
 	return v
 }
 

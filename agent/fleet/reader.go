@@ -159,6 +159,9 @@ func (r *Reader) View(_ context.Context, site string) View {
 	if site == "" && !measured && noneAlive {
 		v = r.fleet.View(now, site, append(more, allUnresponsive(now))...)
 	}
+	if r.Sent != nil {
+		v.setRollouts(r.Sent())
+	}
 	v.advance(lag)
 	v.markAges(isBehind)
 	v.AdaptCommands(Shell{})

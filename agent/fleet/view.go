@@ -22,6 +22,7 @@ type View struct {
 	Pipeline   Pipeline    `json:"pipeline"`
 	Total      Sums        `json:"total"`
 	Problems   []Problem   `json:"problems"`             // most urgent first
+	Rollouts   []Rollout   `json:"rollouts"`             // the latest changes with a label, newest first; empty unless read from the upstream
 	Sites      []Site      `json:"sites"`                // those with problems first, then by name
 	MoreSites  int         `json:"more_sites,omitempty"` // number of sites that Shorten omitted
 	Gateways   []Gateway   `json:"gateways"`             // sorted by site and name
@@ -110,7 +111,7 @@ var stateTexts = map[string]string{Alive: "ok", Dead: "down", Left: "stopped", U
 // a view of all sites. more lists additional problems that are not in the reports.
 func NewView(now time.Time, site string, gateways []Gateway, more ...Problem) View {
 	slices.SortFunc(gateways, func(a, b Gateway) int { return cmp.Or(cmp.Compare(a.Site, b.Site), cmp.Compare(a.Name, b.Name)) })
-	v := View{Time: now, Site: site, Gateways: gateways, Sites: []Site{}, Total: Sums{Backlog: api.Backlog{OldestSeconds: -1}}}
+	v := View{Time: now, Site: site, Gateways: gateways, Sites: []Site{}, Rollouts: []Rollout{}, Total: Sums{Backlog: api.Backlog{OldestSeconds: -1}}}
 	perSite, all := splitBySite(more)
 	unread := hasEffect(all, api.EffectUnknown)
 	total := safety{allRejected: len(gateways) > 0}
@@ -287,6 +288,9 @@ func (g *Gateway) warns(codes ...api.Code) bool {
 	return g.Report != nil && slices.ContainsFunc(g.Report.Warnings, func(w api.ActiveWarning) bool { return slices.Contains(codes, w.Code) })
 }
 
+// The web UI shows this many reasons for the failures of a rollout, and this many sites for each reason or state.
+const maxShownFailures, maxShownSites = 5, 20
+
 // Shorten removes what the web UI does not display, so that the view's size does not depend on the number of
 // gateways. It keeps the first maxSites sites whose name or state contains filter, ignoring case. A
 // single-site view keeps its gateways.
@@ -303,6 +307,9 @@ func (v *View) Shorten(filter string, maxSites int) {
 	v.Sites = v.Sites[:len(v.Sites)-v.MoreSites]
 	for p := range withConsequences(v.Problems) {
 		p.Gateways = nil
+	}
+	for i := range v.Rollouts {
+		v.Rollouts[i] = v.Rollouts[i].Shortened(maxShownFailures, min(maxSites, maxShownSites))
 	}
 	if v.Site == "" {
 		v.Gateways = []Gateway{}

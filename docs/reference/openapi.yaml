@@ -3341,6 +3341,55 @@ components:
         - title
         - hint
       type: object
+    fleet.Rollout:
+      description: Rollout is the state of one labeled change at all sites.
+      properties:
+        groups:
+          description: failures first, the most frequent reason first
+          items:
+            $ref: '#/components/schemas/fleet.RolloutGroup'
+          nullable: true
+          type: array
+        label:
+          type: string
+        more_failures:
+          description: '`more_failures` is the number of sites in the groups that Shorten omitted.'
+          format: int64
+          type: integer
+        text:
+          description: the number of sites in each state, such as "38 committed, 2 waiting"
+          type: string
+        to_users:
+          description: it changes users, and not the site config
+          type: boolean
+      required:
+        - label
+        - text
+        - groups
+      type: object
+    fleet.RolloutGroup:
+      description: RolloutGroup lists the sites at which a change has the same state, for the same reason.
+      properties:
+        count:
+          format: int64
+          type: integer
+        reason:
+          description: why it was rolled back or rejected
+          type: string
+        sites:
+          description: sorted; fewer than `count` after Shorten
+          items:
+            type: string
+          nullable: true
+          type: array
+        state:
+          description: rolled back, rejected, waiting, rolling out, unknown, not reported or committed
+          type: string
+      required:
+        - state
+        - count
+        - sites
+      type: object
     fleet.Site:
       description: Site is the state of one site.
       properties:
@@ -3516,6 +3565,12 @@ components:
         reported_by:
           description: who could have written the reports; set only if read from the upstream
           type: string
+        rollouts:
+          description: the latest changes with a label, newest first; empty unless read from the upstream
+          items:
+            $ref: '#/components/schemas/fleet.Rollout'
+          nullable: true
+          type: array
         site:
           description: '"" for the view of all sites'
           type: string
@@ -3538,6 +3593,7 @@ components:
         - pipeline
         - total
         - problems
+        - rollouts
         - sites
         - gateways
       type: object
