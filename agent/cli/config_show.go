@@ -142,6 +142,9 @@ func showSiteConfig(b *strings.Builder, _ colors, s *shownConfig) {
 // describeOutcome describes the state of a change that was sent via the upstream.
 func describeOutcome(o configdata.Outcome) string {
 	text := fmt.Sprintf("revision %d is %s", o.Revision, human.Printable(o.State))
+	if o.Label != "" {
+		text += " (" + human.Printable(o.Label) + ")"
+	}
 	if o.Reason != "" {
 		text += ": " + human.Printable(human.OneLine(o.Reason))
 	}

@@ -177,6 +177,11 @@ func showFleet(b *strings.Builder, p colors, v *fleet.View, wide bool) {
 	if len(v.Gateways) == 0 {
 		return
 	}
+	isOneSite := v.Site != "" && len(v.Sites) == 1 // several can share the name
+	if !isOneSite && len(v.Rollouts) > 0 {
+		b.WriteByte('\n')
+		showRollouts(b, p, v.Rollouts, wide)
+	}
 	b.WriteByte('\n')
 	if v.Site != "" || wide {
 		showGateways(b, v, wide)
@@ -189,10 +194,9 @@ func showFleet(b *strings.Builder, p colors, v *fleet.View, wide bool) {
 	t.add("versions", versionCounts(v))
 	if v.Site != "" {
 		t.add("complete", "up to "+completeText(v.Sites[0].Completeness, v.Time))
-		latest := slices.MinFunc(v.Gateways, func(a, b fleet.Gateway) int { return cmp.Compare(a.SeenSeconds, b.SeenSeconds) })
-		for _, o := range latest.Report.Changes {
-			t.add("config", describeOutcome(o))
-		}
+	}
+	if isOneSite {
+		addChanges(&t, v)
 	}
 	t.add("reports", "by "+v.ReportedBy)
 	t.write(b, p)
