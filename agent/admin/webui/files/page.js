@@ -8,6 +8,7 @@ import {get, patience, repeat, Unreachable} from './server.js'
 import * as human from './human.js'
 import {showProblems} from './problems.js'
 import {completeText, showGateways, showSites, siteQuery, onSiteQuery} from './gateways.js'
+import {showRollouts} from './rollouts.js'
 import {showDevices} from './devices.js'
 import {showDay} from './day.js'
 import {showDrain} from './drain.js'
@@ -52,6 +53,7 @@ function show(view) {
   showAge(view)
   showPipeline(view)
   showProblems(view)
+  showRollouts(view)
   showSites(view)
   showGateways(view)
   showDay(view)
