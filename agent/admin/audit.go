@@ -164,15 +164,7 @@ func requestDetails(request any) any {
 	case configdata.Cancellation:
 		return revision{r.Revision}
 	case api.UserChanges:
-		var names audit.Users
-		for _, c := range r {
-			if c.IsRemoval() {
-				names.Removed = append(names.Removed, fmt.Sprintf("%.256s", c.Name))
-			} else {
-				names.Set = append(names.Set, fmt.Sprintf("%.256s", c.Name))
-			}
-		}
-		return names
+		return audit.UsersOf(r)
 	}
 	return request
 }

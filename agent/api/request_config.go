@@ -49,7 +49,8 @@ type Validation struct {
 // Proposal is the request of ProposeSiteConfig.
 type Proposal struct {
 	configdata.Document
-	Force bool `json:"force,omitempty"` // require only that the gateways run it
+	Force bool   `json:"force,omitempty"` // require only that the gateways run it
+	Label string `json:"label,omitempty"` // see configdata.Outcome
 }
 
 // RolloutHealth is the result of CheckRollout.

@@ -111,6 +111,7 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 	if err != nil {
 		return err
 	}
+	flags.recordUsers(store)
 	key, err := store.SigningKey()
 	if err != nil {
 		return flags.remote.explainUsers(err)
@@ -147,7 +148,8 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 	if change.Next == nil {
 		return nil
 	}
-	if err = change.RollOut(c.Context(), stepPrinter(c)); err != nil && len(hashes) > 0 {
+	change.Label = flags.label.or("restore", want.Config, change.Key)
+	if err = flags.rollOut(c, change); err != nil && len(hashes) > 0 {
 		return fault.OutcomeUnknown.Errorf("the users are restored, but not the configuration: %w", err)
 	}
 	return err

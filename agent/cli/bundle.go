@@ -111,11 +111,11 @@ func bundleParts(c *cobra.Command, gateway *gatewayFlags) (name string, parts []
 		parts = runningParts(client, d)
 		name = d.Gateway.Name
 	}
-	if gateway.remote != (remote{}) {
+	if !gateway.remote.isEmpty() {
 		return name, parts, err
 	}
 	_, missing := os.Stat(config.Default().Gateway.Data)
-	if *gateway == (gatewayFlags{}) && errors.Is(err, api.ErrNotRunning) && errors.Is(missing, fs.ErrNotExist) {
+	if gateway.isEmpty() && errors.Is(err, api.ErrNotRunning) && errors.Is(missing, fs.ErrNotExist) {
 		return "", nil, &exitError{errors.New("there is no gateway on this host"),
 			"specify one with --gateway HOST and --key-file FILE, or the data directory of a stopped one with --data", exitNotRunning}
 	}

@@ -67,8 +67,8 @@ func newCheck() *cobra.Command {
 	c.RunE = func(c *cobra.Command, args []string) error {
 		asJSON, _ := c.Flags().GetBool("json")
 		onlyFiles := len(args) > 0 || offline || asJSON
-		if onlyFiles && gateway.remote.gateway != "" {
-			return usageError("remove --gateway, or run the command on the gateway", "a FILE, a DIR, --offline and --json are for this host")
+		if onlyFiles && gateway.remote.isSet() {
+			return usageError("remove --gateway and --site, or run the command on the gateway", "a FILE, a DIR, --offline and --json are for this host")
 		}
 		if !onlyFiles {
 			client, d, err := gatewayToAsk(c.Context(), gateway)
@@ -102,7 +102,7 @@ func newCheck() *cobra.Command {
 func gatewayToAsk(ctx context.Context, gateway gatewayFlags) (*api.Client, *api.Document, error) {
 	var d *api.Document
 	client, err := gateway.client()
-	isRemote := gateway.remote.gateway != "" || gateway.remote.keyFile != ""
+	isRemote := gateway.remote.isSet() || gateway.remote.keyFile != ""
 	if !isRemote && gateway.config != "" {
 		return nil, nil, nil
 	}

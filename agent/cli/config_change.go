@@ -21,52 +21,119 @@ import (
 
 // configCommand is a command that changes the site config.
 type configCommand struct {
-	// change makes the command's changes in change.Draft.
+	// edit makes the command's changes with no more than the current routes, as --via-kafka requires. It is nil if the command
+	// needs the current config.
+	edit func(e siteconfig.Editor, routes siteconfig.Routes, args []string) (source, error)
+	// change makes them in change.Draft. If it is nil, edit does.
 	change func(c *cobra.Command, change *configpush.Change, args []string) error
-	// changeViaUpstream makes the same changes without knowing the current config, for --via-kafka. It is nil if
-	// the command needs the current config.
-	changeViaUpstream func(editor siteconfig.Editor, args []string) error
+	// name returns the start of the default label.
+	name func(args []string) string
 }
+
+// source is the file that a change comes from, or the zero value.
+type source struct{ file, text string }
 
 // build adds the flags and the run function to c.
 func (cmd configCommand) build(c *cobra.Command) *cobra.Command {
 	var flags rolloutFlags
-	var upstream viaKafkaFlags
+	var viaKafka viaKafkaFlags
 	flags.add(c)
-	if cmd.changeViaUpstream != nil {
-		upstream.add(c)
-		c.PreRunE = func(c *cobra.Command, _ []string) error { return upstream.checkFlags(c) }
+	run := func(c *cobra.Command, args []string) error { return cmd.run(c, &flags, args) }
+	if cmd.edit == nil {
+		c.RunE = run
+		return c
 	}
+	viaKafka.add(c)
+	c.PreRunE = func(c *cobra.Command, _ []string) error { return viaKafka.checkFlags(c) }
 	c.RunE = func(c *cobra.Command, args []string) error {
-		if upstream.set {
-			o := &siteconfig.ChangeRequest{Change: configdata.Change{Timeout: flags.timeout, Force: flags.force}}
-			if err := cmd.changeViaUpstream(o, args); err != nil {
-				return err
-			}
-			return upstream.send(c, &flags.gatewayFlags, o)
+		if viaKafka.set {
+			return cmd.sendConfig(c, &flags, viaKafka.wait, args)
 		}
-		change, err := flags.begin(c)
-		if err != nil {
-			return err
-		}
-		if err := cmd.change(c, change, args); err != nil {
-			return unchanged(err)
-		}
-		restarts, err := previewChange(c, change)
-		if err != nil {
-			return err
-		}
-		if change.Next == nil {
-			return printf(c, "nothing to change: the site already has this config\n")
-		}
-		if change.File != "" || len(change.SideEffects) > 0 || restarts {
-			if err := confirmOnTerminal(c, "Roll this out to all gateways?"); err != nil {
-				return err
-			}
-		}
-		return change.RollOut(c.Context(), stepPrinter(c))
+		return flags.forEachSite(c, true, func() error { return run(c, args) })
 	}
+	flags.remote.sites.takeArguments(c)
 	return c
+}
+
+// run changes a site directly.
+func (cmd configCommand) run(c *cobra.Command, flags *rolloutFlags, args []string) error {
+	change, err := flags.begin(c)
+	if err != nil {
+		return err
+	}
+	if err := cmd.makeDraft(c, change, args); err != nil {
+		return unchanged(err)
+	}
+	change.Label = cmd.label(flags.label, change.Key, args, change.Text)
+	restarts, err := previewChange(c, change)
+	if err != nil {
+		return err
+	}
+	if change.Next == nil {
+		return printf(c, "nothing to change: the site already has this config\n")
+	}
+	if change.File != "" || len(change.SideEffects) > 0 || restarts {
+		if err := confirmOnTerminal(c, "Roll this out to all gateways?"); err != nil {
+			return err
+		}
+	}
+	return flags.rollOut(c, change)
+}
+
+func (cmd configCommand) makeDraft(c *cobra.Command, change *configpush.Change, args []string) error {
+	if cmd.edit == nil { // the operator has the whole config in view
+		return cmd.change(c, change, args)
+	}
+	var err error
+	if cmd.change != nil {
+		err = cmd.change(c, change, args)
+	} else {
+		err = cmd.editDraft(change, args)
+	}
+	if err != nil {
+		return err
+	}
+	next, err := change.Draft.Document("", 0, 0)
+	if err != nil {
+		return err
+	}
+	return siteconfig.CheckAccessFiles(change.Layers, next, change.Draft.Unsets())
+}
+
+func (cmd configCommand) editDraft(change *configpush.Change, args []string) error {
+	from, err := cmd.edit(change.Draft, siteconfig.RoutesOf(change.Layers), args)
+	change.File, change.Text = from.file, from.text
+	return err
+}
+
+// label returns the label of a change, which does not depend on the site or on the way to it. text is the operator's, if any.
+func (cmd configCommand) label(flag labelFlag, key *operator.Key, args []string, text string) string {
+	content := []any{text}
+	if cmd.edit != nil {
+		var request siteconfig.ChangeRequest
+		from, err := cmd.edit(&request, nil, args)
+		content = []any{from.text, request.Change}
+		if err != nil && from.file == "" { // it removes a route
+			content = []any{args}
+		}
+	}
+	return flag.or(cmd.name(args), content, key)
+}
+
+// rollOut rolls a change out, and repeats it in the site's directory.
+func (f *rolloutFlags) rollOut(c *cobra.Command, change *configpush.Change) error {
+	if err := change.RollOut(c.Context(), stepPrinter(c)); err != nil {
+		return err
+	}
+	dir := f.recordingDir(change.Layers.SiteName())
+	if dir == nil {
+		return nil
+	}
+	outcome := configdata.Outcome{Revision: change.Next.Revision, Label: change.Label, State: configdata.Committed}
+	if err := dir.Record(siteconfig.Between(change.Committed(), change.Next), outcome); err != nil {
+		writeLine(c.ErrOrStderr(), "Warning: the site has this change, but %s does not: %v. Repeat it there by hand, or a new card that starts the site again will lack it.", dir.Path, err)
+	}
+	return nil
 }
 
 // unchanged adds the hint that nothing was changed to err, unless it is nil or already has a hint.
@@ -82,12 +149,14 @@ type rolloutFlags struct {
 	gatewayFlags
 	timeout time.Duration
 	force   bool
+	label   labelFlag
 }
 
 func (f *rolloutFlags) add(c *cobra.Command) {
 	f.addClientFlags(c)
 	c.Flags().DurationVar(&f.timeout, "timeout", configdata.DefaultTimeout, "the maximum `TIME` for the rollout")
 	c.Flags().BoolVar(&f.force, "force", false, "commit without the health check")
+	f.label.add(c)
 	withYes(c)
 }
 

@@ -36,7 +36,7 @@ const editHeader = `# The effective config, with the origin of each value. Your 
 
 func newConfigEdit() *cobra.Command {
 	var dir, file string // dir is the temporary directory of file, if it is in one
-	c := configCommand{change: func(c *cobra.Command, change *configpush.Change, args []string) (err error) {
+	c := configCommand{name: func([]string) string { return "edit" }, change: func(c *cobra.Command, change *configpush.Change, args []string) (err error) {
 		if len(args) > 0 {
 			file = args[0]
 			_, err = os.Stat(file)

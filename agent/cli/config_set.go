@@ -6,7 +6,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/config/siteconfig"
-	"cistern/agent/rollout/configpush"
 )
 
 const configSetHelp = `Set changes options on all gateways of a site, or on a standalone gateway. They
@@ -28,22 +27,24 @@ stop some traffic, add --force.
 
 The options are the same as in the config file; ` + "`cistern config --all`" + ` prints
 them. Use stream.NAME.OPTION for a stream's option. If an option refers to a
-file, its content is sent. To change lists, such as routes and listeners, use
-"config edit".
+file, its content is sent. To change routes, use "config apply --merge", and for
+other lists, such as listeners, "config edit".
 
     $ cistern config set stream.alarms.commit_window=5ms mqtt.acl_file=rules
 
 Options that the sample marks as "local" or "per gateway", such as those of
 [gateway], [site] and [board], stay in each gateway's file.
 
---via-kafka sends the change as a command, like "cistern send", with --config
-specifying Kafka. The site may be offline. It rolls the change out by itself,
-and commits it only if it can still read commands afterwards.
-"cistern fleet --site NAME" shows the result. You need the site key and the key
-of one of its operators. The exit status is the same as for "send"; 0 means that
-the rollout has started.
+--site takes a site's directory, or one that has many. The change is repeated
+there, so that later cards have it too. It stops at the first site that fails.
 
-    $ cistern config set log.level=debug --via-kafka --site plant-7
+--via-kafka sends the change through Kafka, to sites that may be behind NAT, or
+offline. Each rolls it out by itself, and commits it only if it can still read
+commands afterward. Many sites get it in waves, starting with one. The exit
+status is 5 if a site has rejected it or rolled it back, 8 if one was not sent
+it, and 6 if one has not responded. See docs/guides/many-sites.md.
+
+    $ cistern config set log.level=debug --via-kafka --site ~/sites
 `
 
 func newConfigSet() *cobra.Command {
@@ -52,7 +53,7 @@ func newConfigSet() *cobra.Command {
 		Short: "change options on all gateways",
 		Long:  configSetHelp,
 		Args:  arguments(1, 1000, "one or more OPTION=VALUE"),
-	}, func(d siteconfig.Editor, args []string) error {
+	}, func(d siteconfig.Editor, _ siteconfig.Routes, args []string) error {
 		for _, arg := range args {
 			key, value, ok := strings.Cut(arg, "=")
 			if !ok {
@@ -71,6 +72,10 @@ its local config again, or the default.
 
     $ cistern config unset mqtt.max_keep_alive
     $ cistern config unset stream.alarms
+
+mqtt.route.FILTER removes one route, wherever it is set, and keeps the others:
+
+    $ cistern config unset 'mqtt.route.tele/+/STATE'
 `
 
 func newConfigUnset() *cobra.Command {
@@ -79,9 +84,18 @@ func newConfigUnset() *cobra.Command {
 		Short: "remove options, so that the local config applies again",
 		Long:  configUnsetHelp,
 		Args:  arguments(1, 1000, "one or more OPTIONs"),
-	}, func(d siteconfig.Editor, args []string) error {
+	}, func(d siteconfig.Editor, routes siteconfig.Routes, args []string) error {
 		for _, key := range args {
-			if err := d.Unset(key); err != nil {
+			if filter, isRoute := strings.CutPrefix(key, siteconfig.RoutePrefix); isRoute {
+				rest, err := routes.Without(filter)
+				if err != nil {
+					return err
+				}
+				if err := d.SetRoutes(routes, rest); err != nil {
+					return err
+				}
+				routes = rest
+			} else if err := d.Unset(key); err != nil {
 				return withHint(err, "`cistern config show --site-only` prints it; `cistern config edit` also removes options of the local config")
 			}
 		}
@@ -89,10 +103,16 @@ func newConfigUnset() *cobra.Command {
 	})
 }
 
-// stepsCommand returns c as a command whose change does not depend on the current config.
-func stepsCommand(c *cobra.Command, edit func(d siteconfig.Editor, args []string) error) *cobra.Command {
-	change := func(_ *cobra.Command, change *configpush.Change, args []string) error {
-		return edit(change.Draft, args)
-	}
-	return configCommand{change: change, changeViaUpstream: edit}.build(c)
+// stepsCommand returns c as a command whose arguments are options.
+func stepsCommand(c *cobra.Command, edit func(d siteconfig.Editor, routes siteconfig.Routes, args []string) error) *cobra.Command {
+	return configCommand{
+		edit: func(e siteconfig.Editor, routes siteconfig.Routes, args []string) (source, error) {
+			return source{}, edit(e, routes, args)
+		},
+		name: func(args []string) string { // other sites can read a label, so it has no value and no filter
+			option, _, _ := strings.Cut(args[0], "=")
+			parts := strings.Split(option, ".")
+			return strings.Join(parts[:min(len(parts), 2)], ".")
+		},
+	}.build(c)
 }

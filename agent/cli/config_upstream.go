@@ -1,133 +1,140 @@
 package cli
 
 import (
-	"cmp"
-	"context"
-	"errors"
 	"fmt"
-	"os"
+	"slices"
+	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
-	"cistern/agent/config"
 	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
-	"cistern/agent/rollout/configpush"
-	"cistern/agent/uplink/sender"
+	"cistern/agent/rollout/dispatch"
 	"cistern/gossip/base/human"
-	"cistern/gossip/transport/sitekey"
 )
 
-// viaKafkaFlags holds the flags for sending a config change to a site via the upstream.
-type viaKafkaFlags struct {
-	set      bool
-	delivery senderFlags
-}
-
-func (f *viaKafkaFlags) add(c *cobra.Command) {
-	c.Flags().BoolVar(&f.set, "via-kafka", false, "for a site that you can't reach")
-	f.delivery.add(c)
-}
-
-// checkFlags rejects flags that have no effect in the chosen mode, since they could refer to a different site
-// than the one being changed.
-func (f *viaKafkaFlags) checkFlags(c *cobra.Command) error {
-	for _, name := range []string{"site", "wait"} {
-		if !f.set && c.Flags().Changed(name) {
-			return usageError("", "--%s needs --via-kafka", name)
+// sendConfig sends a config change through Kafka. Nothing is sent unless the change is valid for all sites.
+func (cmd configCommand) sendConfig(c *cobra.Command, flags *rolloutFlags, wait time.Duration, args []string) error {
+	if flags.timeout < configdata.MinTimeout || flags.timeout > configdata.MaxTimeout {
+		return usageError("", "--timeout is %s; the allowed range is %s to %s", flags.timeout, configdata.MinTimeout, human.Age(configdata.MaxTimeout))
+	}
+	sites, err := flags.kafkaSites()
+	if err != nil {
+		return err
+	}
+	if sites.unusable != nil {
+		return sites.unusable
+	}
+	defer sites.follow(c)()
+	if err := checkStaging(sites.all, wait); err != nil {
+		return err
+	}
+	label := cmd.label(flags.label, sites.operator, args, "")
+	requests := map[*dispatch.Site]*siteconfig.ChangeRequest{}
+	var diffs, notes human.Groups
+	restarts := false
+	for _, site := range sites.all {
+		request := &siteconfig.ChangeRequest{Change: configdata.Change{Site: site.Name(), Timeout: flags.timeout, Force: flags.force}, Label: label}
+		diff, needsRestart, err := cmd.prepare(request, site, args)
+		if err != nil && len(sites.all) > 1 {
+			err = fmt.Errorf("%s: %w", site.Name(), err)
+		}
+		if err != nil {
+			return unchanged(err)
+		}
+		requests[site] = request
+		restarts = restarts || needsRestart
+		diffs.Add(site.Name(), diff)
+		for _, note := range reportNotes(site) {
+			notes.Add(site.Name(), note)
 		}
 	}
-	for _, name := range []string{"gateway", "data", "overlay"} {
-		if f.set && c.Flags().Changed(name) {
-			return usageError("specify the site with --site", "--%s and --via-kafka are mutually exclusive", name)
+	out := c.OutOrStdout()
+	for diff, names := range diffs.All() {
+		writeLine(out, "Changes at %s:", human.Names(names))
+		fmt.Fprint(out, paintDiff(diff, newColors(out)))
+	}
+	printGroups(out, &notes)
+	if restarts {
+		writeLine(out, "%s the gateways restart one at a time, unless only live options change.", reconnectNotice)
+	}
+	if restarts || len(sites.all) > 1 {
+		if err := confirmOnTerminal(c, fmt.Sprintf("Send this to %s?", human.Plural(len(sites.all), "site"))); err != nil {
+			return err
+		}
+	}
+	r := &dispatch.Rollout{Wait: wait, Timeout: flags.timeout}
+	r.Seal = func(s *dispatch.Site) ([]byte, error) {
+		requests[s].Revision = r.Revision
+		return requests[s].Seal(sites.operator, s.Key)
+	}
+	r.Record = func(s *dispatch.Site) error {
+		return s.Dir.Record(requests[s].Effect(), configdata.Outcome{Revision: r.Revision, Label: label})
+	}
+	return sites.run(c, out, r, label)
+}
+
+// checkStaging returns an error if the command could not tell whether a change has failed at the first of many sites.
+func checkStaging(sites []*dispatch.Site, wait time.Duration) error {
+	if len(sites) == 1 {
+		return nil
+	}
+	if wait <= 0 {
+		return usageError("remove --wait 0", "a config change goes to many sites in waves, so the command has to wait for each")
+	}
+	for _, s := range sites {
+		if s.ReportsErr != nil {
+			return fmt.Errorf("a config change for many sites needs their reports: %w", s.ReportsErr)
 		}
 	}
 	return nil
 }
 
-// send sends a config change and waits until the site has started to roll it out.
-func (f *viaKafkaFlags) send(c *cobra.Command, gateway *gatewayFlags, req *siteconfig.ChangeRequest) error {
-	if req.Timeout < configdata.MinTimeout || req.Timeout > configdata.MaxTimeout {
-		return usageError("", "--timeout is %s; the allowed range is %s to %s", req.Timeout, configdata.MinTimeout, human.Age(configdata.MaxTimeout))
-	}
-	cfg, err := (&upstreamFlags{config: gateway.config}).load(f.delivery.site)
-	if errors.Is(err, errNoUpstream) {
-		return usageError("specify a file with [uplink] and [downlink] in --config", "%w", err)
-	}
+// prepare fills in a site's request, and describes its effect.
+func (cmd configCommand) prepare(request *siteconfig.ChangeRequest, site *dispatch.Site, args []string) (diff string, restarts bool, err error) {
+	routes, err := site.Dir.Routes()
 	if err != nil {
-		return err
+		return "", false, err
 	}
-	upstream, err := openSender(&cfg)
+	source, err := cmd.edit(request, routes, args)
 	if err != nil {
-		return err
+		return "", false, err
 	}
-	defer upstream.Close()
-	command, err := seal(c.Context(), &gateway.remote, &cfg, req)
-	if err != nil {
-		return err
+	if _, err := configdata.Compress(request); err != nil {
+		return "", false, err
 	}
-	if !req.IsLive() {
-		writeLine(c.OutOrStdout(), "%s the gateways restart one at a time, unless only live options change.", reconnectNotice)
+	preview, err := site.Dir.Preview(request.Effect(), source.file, source.text)
+	if site.Dir == nil {
+		preview.Restarts = !request.IsLive()
 	}
-	if err := submit(c.Context(), upstream, command, f.delivery.wait > 0); err != nil {
-		return err
-	}
-	writeLine(c.OutOrStdout(), "revision %d was sent to Kafka", req.Revision)
-	if f.delivery.wait <= 0 {
-		return printf(c, "%s\n", resultHint(&cfg))
-	}
-	return f.awaitResponse(c, upstream, &cfg)
+	return preview.Diff, preview.Restarts, err
 }
 
-func resultHint(cfg *config.Config) string {
-	return "`cistern fleet --site " + cfg.Gateway.Site + "` shows the result"
-}
-
-// awaitResponse waits for the site's response to the change and prints it.
-func (f *viaKafkaFlags) awaitResponse(c *cobra.Command, upstream *sender.Sender, cfg *config.Config) error {
-	site := cfg.Gateway.Site
-	ctx, cancel := context.WithTimeout(c.Context(), f.delivery.wait)
-	defer cancel()
-	r, err := upstream.Receipt(ctx)
-	if err != nil {
-		if errors.Is(err, ctx.Err()) {
-			err = fmt.Errorf("%s has not responded yet", site)
+// reportNotes says why the site may differ from its directory, or won't respond soon.
+func reportNotes(s *dispatch.Site) (notes []string) {
+	switch seen := s.Report.LastSeen; {
+	case s.ReportsErr != nil:
+		notes = append(notes, fmt.Sprintf("its state is unknown: %v", s.ReportsErr))
+	case s.Report.IsOffline && seen.IsZero():
+		notes = append(notes, "has never reported")
+	case s.Report.IsOffline:
+		notes = append(notes, "offline since "+timeOfDay(seen, time.Now()))
+	}
+	if s.Dir == nil {
+		return append(notes, "its current values are unknown without its directory")
+	}
+	for _, o := range slices.Backward(s.Report.Config) {
+		if !o.HasFailed() && o.Revision > s.Dir.Revision() {
+			return append(notes, strings.TrimSpace("has a change that was not made from its directory, so its values may differ "+parenthesized(o.Label)))
 		}
-		return &exitError{err, "the site fetches the change and rolls it out automatically; " + resultHint(cfg), exitPending}
 	}
-	if err := receiptError(&r); err != nil {
-		return err
-	}
-	outcome, err := configpush.UpstreamOutcome(&r)
-	if err != nil {
-		return &exitError{err, resultHint(cfg), exitPending}
-	}
-	switch line := site + ": " + describeOutcome(outcome); outcome.State {
-	case configdata.RollingOut:
-		return printf(c, "%s\n%s\n", line, resultHint(cfg))
-	case configdata.Committed: // a restart delayed the response
-		return printf(c, "%s\n", line)
-	default:
-		return &exitError{errors.New(line), "", exitRejected}
-	}
+	return notes
 }
 
-// seal loads the keys that the flags name, and returns the command that carries o to the site.
-func seal(ctx context.Context, keys *remote, cfg *config.Config, req *siteconfig.ChangeRequest) (*sender.Command, error) {
-	by, err := keys.operator.load()
-	if err != nil {
-		return nil, err
+func parenthesized(text string) string {
+	if text == "" {
+		return ""
 	}
-	if by == nil {
-		return nil, usageError("specify it with --operator-key", "a change through Kafka needs an operator key")
-	}
-	file := cmp.Or(keys.keyFile, cfg.Site.KeyFile, os.Getenv(keyFileEnv))
-	if file == "" {
-		return nil, usageError("specify the key file with --key-file; it encrypts the change", "the site key is missing")
-	}
-	siteKey, err := sitekey.Load(file)
-	if err != nil {
-		return nil, usageError("", "%w", err)
-	}
-	return configpush.UpstreamCommand(ctx, req, cfg.Gateway.Site, by, siteKey)
+	return "(" + text + ")"
 }

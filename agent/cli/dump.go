@@ -102,7 +102,7 @@ func (d *dumper) run(c *cobra.Command, gateway *gatewayFlags, args []string) err
 	if len(args) > 0 {
 		file = args[0]
 	}
-	if file != "" && *gateway != (gatewayFlags{}) {
+	if file != "" && !gateway.isEmpty() {
 		return errNamedTwice(file)
 	}
 	if filepath.Ext(file) != "" {

@@ -20,6 +20,7 @@ import (
 	"golang.org/x/term"
 
 	"cistern/agent/admin/basicauth"
+	"cistern/agent/admin/sitedir"
 	"cistern/agent/admin/webui"
 	"cistern/agent/api"
 	"cistern/agent/fleet"
@@ -34,15 +35,16 @@ const fleetHelp = `Fleet shows all gateways of all sites. It reads their reports
 cistern.status in Kafka, and only needs permission to read that topic.
 
     $ cistern fleet --brokers kafka.example.com:9092
-    $ cistern fleet --config fleet.toml --watch
+    $ cistern fleet --site ~/sites --watch
 
 The first line is the health summary. It is followed by the problems, each with
-a suggested fix, and then a row per site, unhealthy sites first. --site NAME
-shows the gateways of one site, --wide those of all sites.
+a suggested fix, a row per site, unhealthy sites first, and the latest changes.
+--site with one site shows its gateways, --wide those of all sites.
 
---config specifies a file with an [uplink.kafka] section, as on a gateway. It
-may also contain [uplink.proxy], for a proxy that requires authentication.
-Without --brokers or --config, the config of this host's gateway is used.
+Kafka's address and login come from the first directory in --site, or from
+--config: a file with an [uplink.kafka] section, as on a gateway. That may also
+contain [uplink.proxy], for a proxy that requires authentication. Without these
+or --brokers, the config of this host's gateway is used.
 
 --watch repeats the output until Ctrl-C or q. --json prints everything for
 scripts, with --watch one line each time:
@@ -64,7 +66,8 @@ certificate and a password file:
 type fleetCommand struct {
 	upstream upstreamFlags
 
-	topic, site       string
+	topic             string
+	sites             siteFlag
 	json, wide, watch bool
 
 	serve string          // listen address of the web UI
@@ -84,7 +87,7 @@ func newFleet() *cobra.Command {
 	f.upstream.add(c)
 	flags := c.Flags()
 	flags.StringVar(&f.topic, "topic", metadata.StatusStream, "the `NAME` of the topic")
-	flags.StringVar(&f.site, "site", "", "show only the site with this `NAME`")
+	f.sites.add(c)
 	flags.BoolVar(&f.watch, "watch", false, "repeat the output")
 	flags.BoolVar(&f.json, "json", false, "print everything as JSON")
 	wideFlag(c, &f.wide)
@@ -93,16 +96,22 @@ func newFleet() *cobra.Command {
 	flags.StringVar(&f.auth.CertFile, "cert-file", "", "the `FILE` with the web UI's certificate")
 	flags.StringVar(&f.auth.KeyFile, "cert-key", "", "the `FILE` with the certificate's key")
 	flags.StringVar(&f.auth.PasswordFile, "users-file", "", "the `FILE` with the web UI's users")
+	f.sites.takeArguments(c)
 	return c
 }
 
 func (f *fleetCommand) run(c *cobra.Command) error {
-	client, err := f.upstream.kafkaClient("fleet")
+	sites, err := f.sites.find()
 	if err != nil {
 		return err
 	}
-	r := fleet.NewReader(client, f.topic, f.site)
+	client, site, err := f.upstream.reportsOf(sites, "fleet")
+	if err != nil {
+		return err
+	}
+	r := fleet.NewReader(client, f.topic, site)
 	defer r.Close()
+	r.Sent = sentFrom(sites)
 	if err := r.Load(c.Context()); err != nil && !f.canWait(err) {
 		return err
 	}
@@ -113,10 +122,46 @@ func (f *fleetCommand) run(c *cobra.Command) error {
 		return f.repeat(c, r)
 	}
 	v := r.View(c.Context(), "")
-	if f.site != "" && len(v.Gateways) == 0 {
-		return noSuchSite(f.site)
+	if site != "" && len(v.Gateways) == 0 {
+		return noSuchSite(site)
 	}
+	settleDirs(c.ErrOrStderr(), sites, &v)
 	return f.show(c.OutOrStdout(), &v, false)
+}
+
+// sentFrom returns a fleet.Reader.Sent for the directories of sites. Without any, it is for all that this computer knows.
+func sentFrom(sites []namedSite) func() []fleet.Sent {
+	var paths []string
+	for _, s := range sites {
+		if s.dir != nil {
+			paths = append(paths, s.dir.Path)
+		}
+	}
+	if len(sites) == 0 {
+		paths = sitedir.Known()
+	}
+	if len(paths) == 0 {
+		return nil
+	}
+	return func() []fleet.Sent { return sitedir.Waiting(paths...) }
+}
+
+// settleDirs takes the changes that have failed out of the sites' directories.
+func settleDirs(w io.Writer, sites []namedSite, v *fleet.View) {
+	var notes human.Groups
+	for _, s := range sites {
+		if s.dir == nil {
+			continue
+		}
+		failed, err := s.dir.Settle(v.Changes(s.name))
+		for _, o := range failed {
+			notes.Add(s.name, describeUndone(o))
+		}
+		if err != nil {
+			notes.Add(s.name, "warning: its directory can't be brought up to date: "+err.Error())
+		}
+	}
+	printGroups(w, &notes)
 }
 
 // canWait reports whether the command can continue despite err by waiting for the first report, or for its quota.

@@ -181,8 +181,19 @@ func (f *gatewayFlags) findSocketOfData() (string, error) {
 // which requires the site key and, for most admin requests, an operator key.
 type remote struct {
 	gateway, keyFile string
+	sites            siteFlag
+	site             *namedSite // the one of sites that the command is at; see siteDir
 	operator         operatorFlag
 }
+
+// isSet reports whether the flags name a gateway on another host.
+func (r *remote) isSet() bool { return r.gateway != "" || len(r.sites) > 0 }
+
+// isEmpty reports whether none of the flags is given.
+func (r *remote) isEmpty() bool { return !r.isSet() && r.keyFile == "" && r.operator.file == "" }
+
+// isEmpty reports whether no flag selects a gateway.
+func (f *gatewayFlags) isEmpty() bool { return f.config+f.overlay+f.data == "" && f.remote.isEmpty() }
 
 // Environment variables for use on an operator's workstation. Flags that select a gateway take precedence.
 const (
@@ -195,15 +206,16 @@ func (f *gatewayFlags) addClientFlags(c *cobra.Command) {
 	f.addFlags(c)
 	globalString(c, "gateway", &f.remote.gateway)
 	globalString(c, "key-file", &f.remote.keyFile)
+	f.remote.sites.add(c)
 	f.remote.operator.add(c)
 }
 
 // client returns a client for the running gateway.
 func (f *gatewayFlags) client() (*api.Client, error) {
-	if f.data == "" && f.config == "" {
-		f.remote.gateway = cmp.Or(f.remote.gateway, os.Getenv(gatewayEnv))
+	if f.data == "" && f.config == "" && !f.remote.isSet() {
+		f.remote.gateway = os.Getenv(gatewayEnv)
 	}
-	if f.remote.gateway != "" {
+	if f.remote.isSet() {
 		return f.remoteClient()
 	}
 	if f.remote.keyFile != "" {
@@ -219,13 +231,22 @@ func (f *gatewayFlags) client() (*api.Client, error) {
 // remoteClient returns a client for a gateway on another host.
 func (f *gatewayFlags) remoteClient() (*api.Client, error) {
 	if f.data != "" {
-		return nil, usageError("remove --gateway for a gateway on this host", "--gateway names another host, --data this one")
+		return nil, usageError("remove --gateway and --site for a gateway on this host", "--data names this host, and another flag a remote one")
 	}
-	address, err := siteAddress(f.remote.gateway)
+	dir, err := f.remote.siteDir()
 	if err != nil {
 		return nil, err
 	}
+	address := ""
+	if f.remote.gateway != "" {
+		if address, err = siteAddress(f.remote.gateway); err != nil {
+			return nil, err
+		}
+	}
 	d, err := f.dialer()
+	if err == nil && address == "" {
+		address, err = findGateway(dir, d)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -245,19 +266,30 @@ func resolveMDNS(address string) string {
 	return address
 }
 
-// dialer returns a dialer for site ports. It has the site key from --key-file, or else from the
-// config, and the operator key if there is one.
-func (f *gatewayFlags) dialer() (*transport.Dialer, error) {
+// keyFile returns the file with the site key: that of --key-file, or else of the site's directory or the config.
+func (f *gatewayFlags) keyFile() (string, error) {
 	file := f.remote.keyFile
+	if s := f.remote.site; file == "" && s != nil {
+		file = s.dir.Config.Site.KeyFile
+	}
 	if file == "" && f.config != "" {
 		c, err := f.read()
 		if err != nil {
-			return nil, err
+			return "", err
 		}
 		file = c.Site.KeyFile
 	}
 	if file = cmp.Or(file, os.Getenv(keyFileEnv)); file == "" {
-		return nil, usageError("specify the key file with --key-file; every gateway has it, as "+config.PackageDir+"/site.key", "the site key is missing")
+		return "", usageError("pass the site's directory with --site, or the key with --key-file; every gateway has it, as "+config.PackageDir+"/site.key", "the site key is missing")
+	}
+	return file, nil
+}
+
+// dialer returns a dialer for site ports. It has the site key, and the operator key if there is one.
+func (f *gatewayFlags) dialer() (*transport.Dialer, error) {
+	file, err := f.keyFile()
+	if err != nil {
+		return nil, err
 	}
 	keys, err := sitekey.LoadAll(file)
 	if err != nil {

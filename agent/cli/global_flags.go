@@ -11,7 +11,8 @@ import (
 func globalFlags() *pflag.FlagSet {
 	f := pflag.NewFlagSet("global", pflag.ContinueOnError)
 	f.SortFlags = false
-	f.String("gateway", "", "a remote gateway: `HOST[:PORT]`; needs --key-file")
+	f.String("site", "", "a site's `DIR` or name, or a directory of sites")
+	f.String("gateway", "", "a remote gateway: `HOST[:PORT]`")
 	f.String("key-file", "", "the `FILE` with the site key")
 	f.String("operator-key", "", "the `FILE` with your operator key, for changes")
 	f.String("config", "", "the config `FILE` of a local gateway")
@@ -23,6 +24,9 @@ func globalFlags() *pflag.FlagSet {
 	f.Bool("yes", false, "don't ask for confirmation")
 	return f
 }
+
+// ownMeaning annotates a command's flag that only has the name of a global one.
+const ownMeaning = "own meaning"
 
 // globals is read-only.
 var globals = globalFlags()

@@ -13,7 +13,7 @@ func splitFlags(c *cobra.Command) (own *pflag.FlagSet, global []string) {
 	own = pflag.NewFlagSet("own", pflag.ContinueOnError)
 	c.LocalFlags().VisitAll(func(f *pflag.Flag) {
 		switch {
-		case globals.Lookup(f.Name) != nil:
+		case globals.Lookup(f.Name) != nil && f.Annotations[ownMeaning] == nil:
 			global = append(global, "--"+f.Name)
 		case f.Name != "help":
 			own.AddFlag(f)

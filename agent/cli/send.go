@@ -38,10 +38,11 @@ If a command must not arrive late, give it a short --expiry:
 
 A PAYLOAD of - is read from stdin.
 
-Kafka is located in the same way as for "cistern fleet". The --config file may
-also set the site in [gateway], and contain the gateways' [downlink] section.
-Otherwise the Kafka topic is cistern.commands.SITE. You need permission to write
-it and to read the site's receipts. See docs/guides/commands.md.
+Kafka is located in the same way as for "cistern fleet". The site's directory in
+--site has all that is needed. A --config file may set the site in [gateway],
+and contain the gateways' [downlink] section. Otherwise the Kafka topic is
+cistern.commands.SITE. You need permission to write it and to read the site's
+receipts. See docs/guides/commands.md.
 
 Exit status: 0 delivered (with --wait 0: stored by Kafka); 5 expired or
 rejected; 6 no result yet, so it may still arrive; 8 unknown: the device may
@@ -51,7 +52,8 @@ have received it. With any other status nothing was sent.
 // sendCommand holds the flags of `cistern send`.
 type sendCommand struct {
 	upstream upstreamFlags
-	delivery senderFlags
+	site     siteFlag
+	wait     time.Duration
 	command  sender.Command
 	json     bool
 }
@@ -66,7 +68,8 @@ func newSend() *cobra.Command {
 		RunE:  s.run,
 	}
 	s.upstream.add(c)
-	s.delivery.add(c)
+	s.site.add(c)
+	addWaitFlag(c, &s.wait)
 	flags := c.Flags()
 	flags.Var((*durationFlag)(&s.command.Expiry), "expiry", "the `TIME` after which it expires (default 24h)")
 	flags.IntVar(&s.command.QoS, "qos", 1, "the `QOS`: 0, 1 or 2")
@@ -76,16 +79,10 @@ func newSend() *cobra.Command {
 	return c
 }
 
-// senderFlags holds the flags of commands that send something through Kafka.
-type senderFlags struct {
-	site string
-	wait time.Duration
-}
-
-func (f *senderFlags) add(c *cobra.Command) {
-	c.Flags().StringVar(&f.site, "site", "", "the site's `NAME`, if not that of --config")
-	f.wait = time.Minute
-	c.Flags().Var((*durationFlag)(&f.wait), "wait", "the maximum `TIME` to wait, or 0 (default 1m)")
+// addWaitFlag adds the flag of commands that send something through Kafka.
+func addWaitFlag(c *cobra.Command, wait *time.Duration) {
+	*wait = time.Minute
+	c.Flags().Var((*durationFlag)(wait), "wait", "the maximum `TIME` to wait, or 0 (default 1m)")
 	c.Flags().Lookup("wait").DefValue = "0" // the help would print 1m0s
 }
 
@@ -112,44 +109,47 @@ func (s *sendCommand) run(c *cobra.Command, args []string) error {
 	if err := s.readCommand(c, args[0], args[1]); err != nil {
 		return err
 	}
-	cfg, err := s.upstream.load(s.delivery.site)
+	site, err := s.site.one()
+	if err != nil {
+		return err
+	}
+	cfg, err := s.upstream.load(site)
 	if err != nil {
 		return err
 	}
 	if cfg.Downlink.Topic != "" && len(cfg.Downlink.Allow) > 0 && !cfg.Downlink.Allows(cmd.Topic) {
 		fmt.Fprintf(c.ErrOrStderr(), "note: allow in [downlink] of this file has no filter for %s; the site decides\n", human.Printable(cmd.Topic))
 	}
-	producer, err := openSender(&cfg)
+	producer, err := sender.Open(&cfg)
 	if err != nil {
-		return err
+		return explainSender(err)
 	}
 	defer producer.Close()
 	line := &receiptLine{w: c.OutOrStdout(), site: cfg.Gateway.Site, json: s.json}
 	line.isTerminal = onTerminal(line.w) && !s.json
-	if err := submit(c.Context(), producer, cmd, s.delivery.wait > 0); err != nil {
+	if err := submit(c.Context(), producer, cmd, s.wait > 0); err != nil {
 		return err
 	}
-	if s.delivery.wait <= 0 {
+	if s.wait <= 0 {
 		return line.printSent(cmd)
 	}
-	ctx, cancel := context.WithTimeout(c.Context(), s.delivery.wait)
+	ctx, cancel := context.WithTimeout(c.Context(), s.wait)
 	defer cancel()
 	defer line.end()
 	return line.follow(ctx, producer, cmd)
 }
 
-// openSender is sender.Open with hints.
-func openSender(cfg *config.Config) (*sender.Sender, error) {
-	producer, err := sender.Open(cfg)
+// explainSender adds a hint to an error of sender.Open, unless it is nil.
+func explainSender(err error) error {
 	switch {
 	case errors.Is(err, sender.ErrNoSite):
-		return nil, usageError(`specify it with --site, matching the site option under [gateway] on its gateways; "default" does not count as a name`, "%w", err)
+		return usageError(`specify it with --site, matching the site option under [gateway] on its gateways; "default" does not count as a name`, "%w", err)
 	case errors.Is(err, sender.ErrNotKafka):
-		return nil, usageError("to reach devices through an MQTT broker, see docs/guides/bridges.md", "%w", err)
+		return usageError("to reach devices through an MQTT broker, see docs/guides/bridges.md", "%w", err)
 	case err != nil:
-		return nil, usageError("", "%w", err)
+		return usageError("", "%w", err)
 	}
-	return producer, nil
+	return nil
 }
 
 // readCommand completes and checks the command.

@@ -21,7 +21,7 @@ import (
 func (f *gatewayFlags) explainService(err error) error {
 	denied := errors.Is(err, fs.ErrPermission) && os.Getuid() != 0
 	unreachable := denied || errors.Is(err, api.ErrNotRunning)
-	otherGateway := f.data != "" || f.remote.gateway != ""
+	otherGateway := f.data != "" || f.remote.isSet()
 	if !unreachable || otherGateway {
 		return err
 	}

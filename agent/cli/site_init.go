@@ -101,6 +101,7 @@ func newSiteInit() *cobra.Command {
 		},
 	}
 	c.Flags().StringVar(&f.Name, "site", "", "the site's `NAME`; by default, a unique one")
+	c.Flags().Lookup("site").Annotations = map[string][]string{ownMeaning: {}}
 	c.Flags().IntVar(&f.Gateways, "gateways", config.Default().Site.BootstrapExpect, "the `NUMBER` of gateways")
 	f.KeyFile = setup.KeyFile
 	globalString(c, "key-file", &f.KeyFile)

@@ -82,7 +82,7 @@ const siteKeyNotice = "A removed gateway's site key works until it is rotated: w
 // run asks the running gateway to remove the others. Only a stopped gateway can leave or recover its site.
 func (r *removal) run(c *cobra.Command) error {
 	if len(r.names) == 0 {
-		if r.gateway.remote != (remote{}) {
+		if !r.gateway.remote.isEmpty() {
 			return usageError("specify the gateway to remove", "without a NAME the command is for a stopped gateway on this host")
 		}
 		s, err := r.stoppedMember()

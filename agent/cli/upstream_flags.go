@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/admin/sitedir"
 	"cistern/agent/config"
 	"cistern/agent/uplink"
 	"cistern/bridge/kafka"
@@ -30,28 +31,48 @@ func (f *upstreamFlags) add(c *cobra.Command) {
 	flags.StringVar(&f.config, "config", "", "a `FILE` with [uplink.kafka], for all options")
 }
 
-// load returns the config for package sender. If site is not empty, it overrides the site in the file.
-func (f *upstreamFlags) load(site string) (config.Config, error) {
-	c, err := f.find(config.LoadUpstream)
-	c.Gateway.Site = cmp.Or(site, c.Gateway.Site)
+// load returns the config for package sender. The name of site, if it has one, overrides that in the file.
+func (f *upstreamFlags) load(site namedSite) (config.Config, error) {
+	c, err := f.find(site, config.LoadUpstream)
+	c.Gateway.Site = cmp.Or(site.name, c.Gateway.Site)
+	if site.dir == nil {
+		return c, err
+	}
+	// The flags or the file may only have the operator's own login.
+	own := &site.dir.Config
+	c.Downlink.Topic = cmp.Or(c.Downlink.Topic, own.Downlink.Topic)
+	if site.isPath && c.Uplink.Kafka.Topic == config.Default().Uplink.Kafka.Topic {
+		c.Uplink.Kafka.Topic = own.Uplink.Kafka.Topic
+	}
 	return c, err
 }
 
-// find returns a config with the upstream set, either from the flags or from a file that is loaded with read.
-func (f *upstreamFlags) find(read func(file, site string) (config.Config, error)) (c config.Config, err error) {
+// find returns a config with the upstream set, from the flags, from the site's directory, or from a file that is loaded with read.
+func (f *upstreamFlags) find(site namedSite, read func(file, site string) (config.Config, error)) (c config.Config, err error) {
 	switch {
 	case len(f.brokers) > 0:
 		c = config.Default()
 		c.Uplink, err = f.uplink()
 	case f.tls || f.caFile+f.user+f.passwordFile != "":
 		err = usageError("add --brokers, or set these options under [uplink.kafka] in the config file", "--tls, --ca-file, --user and --password-file need --brokers")
+	case site.isPath && f.config == "":
+		c, err = upstreamOf(site.dir)
 	default:
-		c, err = f.fromFile(read)
+		if c, err = f.fromFile(read); errors.Is(err, errNoUpstream) && site.dir != nil {
+			c, err = upstreamOf(site.dir)
+		}
 	}
 	if f.proxy != "" {
 		c.Uplink.Proxy = config.Proxy{URL: f.proxy}
 	}
 	return c, err
+}
+
+func upstreamOf(dir *sitedir.Dir) (config.Config, error) {
+	if dir.Config.Uplink.Upstream() != config.UpstreamKafka {
+		return dir.Config, usageError("set brokers in its [uplink.kafka], or pass a file that has them with --config", "the site in %s has no Kafka", dir.Path)
+	}
+	return dir.Config, nil
 }
 
 // uplink returns the uplink to --brokers.
@@ -97,7 +118,7 @@ func (f *upstreamFlags) fromFile(read func(file, site string) (config.Config, er
 			return c, err
 		}
 	}
-	return config.Config{}, usageError("specify it with --brokers HOST:PORT, or with --config FILE", "%w", errNoUpstream)
+	return config.Config{}, usageError("specify it with --brokers HOST:PORT, with --config FILE, or with a site's directory in --site", "%w", errNoUpstream)
 }
 
 // storedSiteConfig returns the site config of the gateway whose local config is file, or "" if this host has
@@ -117,9 +138,22 @@ func storedSiteConfig(file string) (site string, err error) {
 	return site, nil
 }
 
+// reportsOf returns the config with which a command reads the reports of sites, and the name of the site if there is only one.
+func (f *upstreamFlags) reportsOf(sites []namedSite, command string) (client kafka.Config, only string, err error) {
+	var first namedSite
+	if len(sites) > 0 {
+		first = sites[0]
+	}
+	if len(sites) == 1 {
+		only = first.name
+	}
+	client, err = f.kafkaClient(first, command)
+	return client, only, err
+}
+
 // kafkaClient returns the config with which a command connects to the upstream.
-func (f *upstreamFlags) kafkaClient(command string) (kafka.Config, error) {
-	c, err := f.find(func(file, site string) (c config.Config, err error) {
+func (f *upstreamFlags) kafkaClient(site namedSite, command string) (kafka.Config, error) {
+	c, err := f.find(site, func(file, site string) (c config.Config, err error) {
 		c.Uplink, err = config.LoadKafka(file, site)
 		return c, err
 	})

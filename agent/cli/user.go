@@ -37,6 +37,12 @@ starts. If the site has operators, changes need your operator key: see
 "cistern operator". Passwords are stored as hashes. If you have made the site's
 SD cards on this computer, each change also goes into the site's directory.
 
+--site takes a site's directory, or one that has many. --via-kafka sends the
+change through Kafka, to sites that may be behind NAT, or offline. The exit
+status is then as for "config set". See docs/guides/many-sites.md.
+
+    $ cistern user remove press-7 --via-kafka --site ~/sites/pump-12
+
 With --file, the commands only read or write a password file, like
 mosquitto_passwd. Use that for "cistern fleet --serve", or for a gateway that
 does not run yet: it imports the file that password_file in [mqtt] names.
@@ -87,14 +93,43 @@ func printNames(c *cobra.Command, names []string, asJSON bool) error {
 // userFlags name a gateway, or a password file.
 type userFlags struct {
 	gatewayFlags
-	file string
+	file     string
+	viaKafka viaKafkaFlags
+	label    labelFlag
+}
+
+// addChangeFlags adds the flags for changes to many sites, and makes run the function of c. It is called for each site that is
+// changed directly.
+func (f *userFlags) addChangeFlags(c *cobra.Command, run func(c *cobra.Command, args []string) error) {
+	f.viaKafka.add(c)
+	f.label.add(c)
+	c.RunE = func(c *cobra.Command, args []string) error {
+		if err := f.viaKafka.checkFlags(c); err != nil {
+			return err
+		}
+		if f.viaKafka.set {
+			return run(c, args)
+		}
+		if f.label != "" {
+			return usageError("a direct change is in effect when the command ends", "--label needs --via-kafka")
+		}
+		return f.forEachSite(c, false, func() error { return run(c, args) })
+	}
+	f.remote.sites.takeArguments(c)
+}
+
+// recordUsers makes a store repeat its changes in the directory of --site, if there is one.
+func (f *gatewayFlags) recordUsers(store *useradmin.Store) {
+	if dir, _ := f.remote.siteDir(); dir != nil { // client has reported any error
+		store.Record = dir.RecordUsers
+	}
 }
 
 func (f *userFlags) add(c *cobra.Command) {
 	c.Flags().StringVar(&f.file, "file", "", "a password `FILE`, instead of the gateway's users")
 	f.addClientFlags(c)
 	c.PreRunE = func(c *cobra.Command, _ []string) error {
-		for _, name := range []string{"gateway", "config", "data"} {
+		for _, name := range []string{"gateway", "site", "config", "data"} {
 			if f.file != "" && c.Flags().Changed(name) {
 				return usageError("remove --file to change the gateway's users", "--file and --%s are mutually exclusive", name)
 			}
@@ -113,6 +148,9 @@ func (f *userFlags) open(ctx context.Context, withHashes bool) (*useradmin.Store
 		return nil, f.explainService(err)
 	}
 	s, err := useradmin.Open(ctx, client, f.remote.operator.load, withHashes)
+	if err == nil {
+		f.recordUsers(s)
+	}
 	if explained := f.explainService(err); explained != err || !errors.Is(err, api.ErrNotRunning) {
 		return s, explained
 	}
@@ -166,7 +204,7 @@ func (r *remote) explainUsers(err error) error {
 	switch {
 	case errors.Is(err, fault.NotFound):
 		return withHint(err, "`cistern user` lists them")
-	case errors.Is(err, useradmin.ErrNoKey) && r.gateway == "":
+	case errors.Is(err, useradmin.ErrNoKey) && !r.isSet():
 		return withHint(err, "run this command on the host with your operator key, with --gateway HOST --key-file site.key")
 	case errors.Is(err, useradmin.ErrNoKey):
 		return withHint(err, operator.KeyHint)
@@ -179,12 +217,16 @@ func (r *remote) explainUsers(err error) error {
 func noteFiles(w io.Writer, s *useradmin.Store, name string) {
 	switch {
 	case s.RecordErr != nil:
-		writeLine(w, "Warning: the site has this change, but the directory from which its cards are made does not: %v. "+
-			"Repeat the change there with --file, or a new card that starts the site again will lack it.", s.RecordErr)
-	case s.Find(name).InFile && cardusers.Find(s.Site) == "":
+		warnNotRecorded(w, s.RecordErr)
+	case s.Find(name).InFile && s.Record == nil && cardusers.Find(s.Site) == "":
 		writeLine(w, "The line for %s in the gateway's password_file no longer has any effect. Delete it, also in the directory from which "+
 			"any SD cards are made, so that it can't come back with a new site.", name)
 	}
+}
+
+func warnNotRecorded(w io.Writer, err error) {
+	writeLine(w, "Warning: the directory from which the site's cards are made does not have this change: %v. "+
+		"Repeat it there with --file, or a new card that starts the site again will lack it.", err)
 }
 
 // openPasswordFile reads a password file, which has to exist.

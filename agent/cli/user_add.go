@@ -46,6 +46,10 @@ type userAdd struct {
 	list       string
 	topics     []string
 	setsTopics bool // even if to none
+
+	// All sites get the same password.
+	password string
+	isShown  bool
 }
 
 func newUserAdd() *cobra.Command {
@@ -60,23 +64,25 @@ func newUserAdd() *cobra.Command {
 			}
 			return arguments(1, 1, "one NAME")(c, args)
 		},
-		RunE: func(c *cobra.Command, args []string) error {
-			a.setsTopics = len(a.topics) > 0
-			a.topics = slices.DeleteFunc(a.topics, func(topic string) bool { return topic == "" })
-			if err := checkTopics(a.topics); err != nil {
-				return err
-			}
-			if a.list != "" {
-				return a.addList(c)
-			}
-			return a.addOne(c, args[0])
-		},
 	}
 	a.add(c)
+	a.addChangeFlags(c, a.run)
 	c.Flags().BoolVar(&a.generate, "generate", false, "generate a random password and print it")
 	c.Flags().StringArrayVar(&a.topics, "topic", nil, "a topic `FILTER` that the user may use; repeatable")
 	c.Flags().StringVar(&a.list, "list", "", "add the devices in `FILE`")
 	return c
+}
+
+func (a *userAdd) run(c *cobra.Command, args []string) error {
+	a.setsTopics = c.Flags().Changed("topic")
+	a.topics = slices.DeleteFunc(a.topics, func(topic string) bool { return topic == "" })
+	if err := checkTopics(a.topics); err != nil {
+		return err
+	}
+	if a.list != "" {
+		return a.addList(c)
+	}
+	return a.addOne(c, args[0])
 }
 
 func checkTopics(topics []string) error {
@@ -110,10 +116,12 @@ func (a *userAdd) addOne(c *cobra.Command, name string) error {
 		topics = a.topics
 	}
 	mayKeepPassword := before.exists && a.setsTopics
-	password, err := a.newPassword(c, mayKeepPassword)
-	if err != nil {
-		return err
+	if a.password == "" {
+		if a.password, err = a.newPassword(c, mayKeepPassword); err != nil {
+			return err
+		}
 	}
+	password := a.password
 	hash, err := a.hashOf(c, target, name, password)
 	if err != nil {
 		return err
@@ -124,14 +132,17 @@ func (a *userAdd) addOne(c *cobra.Command, name string) error {
 	notes := c.OutOrStdout()
 	if a.generate {
 		notes = c.ErrOrStderr()
+	}
+	if a.generate && !a.isShown {
 		if err := printf(c, "%s\n", password); err != nil {
 			return err
 		}
+		a.isShown = true
 	}
 	printChange(notes, name, before, password != "", topics)
 	printSettings(notes, name, target.describe(c.Context(), name), target.cardFile())
 	target.printNotes(notes, name)
-	return nil
+	return target.result()
 }
 
 // printChange says what has happened to a user, since a device may depend on what it had before.

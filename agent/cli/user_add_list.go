@@ -20,6 +20,9 @@ import (
 // addList adds the devices of a list. Those that exist keep their passwords, and removed ones stay so, since people
 // extend a list and run the command again.
 func (a *userAdd) addList(c *cobra.Command) error {
+	if sites, _ := a.remote.sites.find(); len(sites) > 1 { // target reports any error
+		return usageError("run it once for each site", "--list is for the devices of one site, and --site has %d", len(sites))
+	}
 	list, err := a.readList()
 	if err != nil {
 		return err
@@ -27,6 +30,12 @@ func (a *userAdd) addList(c *cobra.Command) error {
 	target, err := a.target(c)
 	if err != nil {
 		return err
+	}
+	if remote, isViaKafka := target.(*kafkaTarget); isViaKafka {
+		if remote.onlyFile() == nil {
+			return usageError("pass it with --site", "--list needs the site's directory, to know which devices exist")
+		}
+		remote.setsTopics = list.HasTopics
 	}
 	hashes := map[string]string{}
 	var passwords [][]string
@@ -77,7 +86,7 @@ func (a *userAdd) addList(c *cobra.Command) error {
 	listNames("These were removed, and stay so until you add them one by one", removed)
 	listNames("These columns were ignored", list.Ignored)
 	target.printNotes(notes, "")
-	return nil
+	return target.result()
 }
 
 // readList reads the list, and adds the topics of the command line to each device.

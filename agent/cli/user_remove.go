@@ -20,14 +20,21 @@ func newUserRemove() *cobra.Command {
 		Short: "delete a user",
 		Long:  userRemoveHelp,
 		Args:  arguments(1, 1, "one NAME"),
-		RunE: func(c *cobra.Command, args []string) error {
-			if err := removeUser(c, &flags, args[0]); err != nil {
-				return err
-			}
-			return printf(c, "%s is removed\n", args[0])
-		},
 	}
 	flags.add(c)
+	flags.addChangeFlags(c, func(c *cobra.Command, args []string) error {
+		if flags.viaKafka.set {
+			target, err := openKafkaTarget(c, &flags)
+			if err != nil {
+				return err
+			}
+			return target.remove(args[0])
+		}
+		if err := removeUser(c, &flags, args[0]); err != nil {
+			return err
+		}
+		return printf(c, "%s is removed\n", args[0])
+	})
 	return c
 }
 

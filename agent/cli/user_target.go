@@ -18,7 +18,7 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// userTarget is where `user add` writes: a running gateway, or a password file.
+// userTarget is where users are changed: a running gateway, sites behind Kafka, or a password file.
 type userTarget interface {
 	find(name string) knownUser
 	// hashes returns the password hashes of all users, by name.
@@ -30,6 +30,8 @@ type userTarget interface {
 	cardFile() string
 	// printNotes says what is left to do after a change to the named user, or to several if name is "".
 	printNotes(w io.Writer, name string)
+	// result returns the command's error if put has succeeded, but not everywhere, or not yet.
+	result() error
 }
 
 // knownUser is what a userTarget knows about a name.
@@ -40,6 +42,9 @@ type knownUser struct {
 }
 
 func (f *userFlags) target(c *cobra.Command) (userTarget, error) {
+	if f.viaKafka.set {
+		return openKafkaTarget(c, f)
+	}
 	if f.file != "" {
 		return openFileTarget(f.file)
 	}
@@ -84,6 +89,9 @@ func (t *storeTarget) describe(ctx context.Context, name string) *api.AuthInfo {
 }
 
 func (t *storeTarget) cardFile() string {
+	if dir, _ := t.flags.remote.siteDir(); dir != nil { // open has reported any error
+		return dir.Config.MQTT.PasswordFile
+	}
 	if t.store.RecordErr != nil { // it may be that of another site
 		return ""
 	}
@@ -91,6 +99,8 @@ func (t *storeTarget) cardFile() string {
 }
 
 func (t *storeTarget) printNotes(w io.Writer, name string) { noteFiles(w, t.store, name) }
+
+func (*storeTarget) result() error { return nil }
 
 type fileTarget struct {
 	path   string
@@ -144,9 +154,11 @@ func (t *fileTarget) cardFile() string {
 	return t.path
 }
 
+func (*fileTarget) result() error { return nil }
+
 func (t *fileTarget) printNotes(w io.Writer, _ string) {
 	if t.cardFile() != "" {
-		writeLine(w, "This takes effect when you have run the card command again on each of the site's cards. For a site that is running, use --gateway in place of --file.")
+		writeLine(w, "This takes effect when you have run the card command again on each of the site's cards. For a site that is running, use --site in place of --file.")
 		return
 	}
 	writeLine(w, "This takes effect where password_file names %s.", t.path)

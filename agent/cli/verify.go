@@ -34,9 +34,10 @@ duplicated or out of order, and 8 if that is unknown or a site has not reached
 
 // verifyCommand holds the flags of `cistern verify`.
 type verifyCommand struct {
-	upstream    upstreamFlags
-	times       selectionFlags
-	topic, site string
+	upstream upstreamFlags
+	times    selectionFlags
+	topic    string
+	sites    siteFlag
 }
 
 func newVerify() *cobra.Command {
@@ -51,8 +52,9 @@ func newVerify() *cobra.Command {
 	f.upstream.add(c)
 	f.times.addTimesTo(c)
 	c.Flags().StringVar(&f.topic, "topic", metadata.StatusStream, "the status `TOPIC`")
-	c.Flags().StringVar(&f.site, "site", "", "check only the site with this `NAME`")
+	f.sites.add(c)
 	c.Flags().Bool("json", false, "print everything as JSON")
+	f.sites.takeArguments(c)
 	return c
 }
 
@@ -61,7 +63,11 @@ func (v *verifyCommand) run(c *cobra.Command) error {
 	if err := v.times.parse(&times, time.Now()); err != nil {
 		return err
 	}
-	client, err := v.upstream.kafkaClient("verify")
+	sites, err := v.sites.find()
+	if err != nil {
+		return err
+	}
+	client, site, err := v.upstream.reportsOf(sites, "verify")
 	if err != nil {
 		return err
 	}
@@ -75,14 +81,14 @@ func (v *verifyCommand) run(c *cobra.Command) error {
 	switch {
 	case len(view.Sites) == 0:
 		return fmt.Errorf("topic %q has no status reports, which name the topics to check", v.topic)
-	case v.site != "" && !slices.ContainsFunc(view.Sites, func(s fleet.Site) bool { return cmp.Or(s.SharedName, s.Name) == v.site }):
-		return noSuchSite(v.site)
+	case site != "" && !slices.ContainsFunc(view.Sites, func(s fleet.Site) bool { return cmp.Or(s.SharedName, s.Name) == site }):
+		return noSuchSite(site)
 	}
 	if err := v.times.parse(&times, view.Time); err != nil { // again, since ages must not count from a clock that is behind Kafka's
 		return err
 	}
 	bar := newProgressBar(c.ErrOrStderr())
-	result, err := verify.Run(c.Context(), verify.Config{Kafka: client, Fleet: &view, History: history, Site: v.site, Since: times.Since, Until: times.Until,
+	result, err := verify.Run(c.Context(), verify.Config{Kafka: client, Fleet: &view, History: history, Site: site, Since: times.Since, Until: times.Until,
 		Progress: func(read, total int64) { bar.showRecords(read, total, time.Now()) }})
 	bar.clear()
 	if err != nil {

@@ -53,6 +53,12 @@ func (l Layers) read() (Config, *document) {
 	return d.read(append(inputs, input{SiteConfigName, []byte(l.Site)})), d
 }
 
+// SiteName returns the name of the gateway's site.
+func (l Layers) SiteName() string {
+	c, _ := l.read()
+	return c.Gateway.Site
+}
+
 // NeedsRestartFor returns the options for which the gateway restarts if its site config changes from one document to another.
 // They include l.NeedsRestart, since the gateway then reads its local config again.
 func (l Layers) NeedsRestartFor(from, to *configdata.Document) []string {
@@ -337,17 +343,18 @@ func (l Layers) Locate(errs configdata.Errors, file string, text []byte) {
 		return
 	}
 	at := positions(input{file, textfile.Plain(text)})
-	streams, _ := values["stream"].([]any)
 	c, _ := l.read()
+	lists := Flatten("", values)
+	var names, filters []string
+	for _, s := range c.Streams {
+		names = append(names, s.Name)
+	}
+	for _, r := range c.MQTT.Routes {
+		filters = append(filters, r.Filter)
+	}
 	for _, e := range errs {
-		path := e.Key
-		if strings.HasPrefix(path, "stream[") {
-			i := -1
-			_, _ = fmt.Sscanf(path, "stream[%d]", &i) // after an error, i is still -1
-			if i >= 0 && i < len(c.Streams) && StreamIndex(streams, c.Streams[i].Name) >= 0 {
-				path = fmt.Sprintf("stream[%d%s", StreamIndex(streams, c.Streams[i].Name), path[strings.IndexByte(path, ']'):])
-			}
-		}
+		path := inText(e.Key, "stream", "name", names, lists)
+		path = inText(path, "mqtt.route", "filter", filters, lists)
 		if place, ok := nearest(at, path); ok && e.File == SiteConfigName {
 			e.File = file
 			e.Line = place.line
@@ -358,4 +365,24 @@ func (l Layers) Locate(errs configdata.Errors, file string, text []byte) {
 	slices.SortStableFunc(errs, func(a, b *configdata.Error) int {
 		return cmp.Or(cmp.Compare(a.File, b.File), cmp.Compare(a.Line, b.Line))
 	})
+}
+
+// inText returns the path that an option of a list's entry has in a text, which may have only some of the entries. The option id
+// identifies an entry, and ids has its values in the effective config. lists has the lists of the text.
+func inText(path, list, id string, ids []string, lists map[string]any) string {
+	i := -1
+	_, _ = fmt.Sscanf(path, list+"[%d]", &i) // after an error, i is still -1
+	if i < 0 || i >= len(ids) {
+		return path
+	}
+	entries, _ := lists[list].([]any)
+	isIt := func(entry any) bool {
+		table, _ := entry.(map[string]any)
+		return table[id] == ids[i]
+	}
+	j := slices.IndexFunc(entries, isIt)
+	if isInPlace := i < len(entries) && isIt(entries[i]); isInPlace || j < 0 { // two entries may have one id
+		return path
+	}
+	return fmt.Sprintf("%s[%d%s", list, j, path[strings.IndexByte(path, ']'):])
 }

@@ -26,6 +26,7 @@ type Gateway struct {
 	// ApplyLive makes a config the result of Live, and passes its live options to the parts.
 	ApplyLive func(context.Context, *config.Config) error
 	Hangups   <-chan os.Signal // each asks for a reload
+	Restarted time.Time        // see site.AddressBook; usually zero
 
 	Store   *segstore.Store
 	Site    Site

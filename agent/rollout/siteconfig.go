@@ -57,14 +57,14 @@ type SiteConfig struct {
 	table     *table.Table
 	operators operator.PublicKeys // if empty, anyone with the site key may change the site config
 
-	started     time.Time                            // start of the rollout in this process, on the monotonic clock
-	settle      time.Duration                        // 0 if the rollout needed no restart
-	checked     *configdata.Document                 // the last document that passed check
-	altered     map[string][]string                  // options that the site may not have applied yet, by stream
-	committedAt time.Time                            // when altered was set
-	altering    atomic.Bool                          // whether altered is non-empty
-	outcomes    atomic.Pointer[[]configdata.Outcome] // see recordOutcomes
-	admits      atomic.Pointer[bool]                 // the result of DecideAdmission; nil before that
+	started     time.Time               // start of the rollout in this process, on the monotonic clock
+	settle      time.Duration           // 0 if the rollout needed no restart
+	checked     *configdata.Document    // the last document that passed check
+	altered     map[string][]string     // options that the site may not have applied yet, by stream
+	committedAt time.Time               // when altered was set
+	altering    atomic.Bool             // whether altered is non-empty
+	history     atomic.Pointer[history] // as of the last step
+	admits      atomic.Pointer[bool]    // the result of DecideAdmission; nil before that
 
 	proposeMu sync.Mutex // serializes admin requests
 
@@ -234,7 +234,7 @@ func (s *SiteConfig) Run(ctx context.Context) error {
 func (s *SiteConfig) step(ctx context.Context) (idle bool, err error) {
 	site, known := s.site()
 	state := s.dir.State()
-	s.recordOutcomes(site)
+	s.history.Store(&history{s.configHistory(site), s.storedOutcomes(keyUserHistory)})
 	if err := s.decide(ctx, site, state.Candidate); err != nil && ctx.Err() == nil {
 		s.gateway.Logger.Warn("the result of the rollout is not stored yet", "error", err)
 	}
@@ -249,15 +249,16 @@ func (s *SiteConfig) step(ctx context.Context) (idle bool, err error) {
 	if err != nil || !known {
 		return false, err
 	}
+	isShared := s.shareRestarted(ctx) == nil // it fails while the site is forming
 	s.alterStreams(ctx)
 	s.altering.Store(len(s.altered) > 0)
 	state = s.dir.State()
 	reported := s.report(ctx, site.ReportFor(&state, s.missing())) == nil
-	o := site.Outcome()
-	decided := o == nil || o.State != configdata.RollingOut
+	pending := site.Pending()
+	decided := pending == nil || pending.Derived == nil // otherwise the operator's command decides
 	upToDate := state.Candidate == nil && site.Next(&state) == nil && len(s.altered) == 0
 	settled := decided && upToDate && s.admitsClients() // a rejection may also end when a gateway is removed
-	return reported && settled, nil
+	return reported && isShared && settled, nil
 }
 
 // missing returns the reasons this gateway is not yet healthy with the config being rolled out, or "".
@@ -522,10 +523,12 @@ func (s *SiteConfig) Describe() *api.SiteConfigState {
 	state := s.dir.State()
 	d := state.InEffect()
 	out := &api.SiteConfigState{RollingOut: state.Candidate != nil, Rejected: state.Rejected, Ignored: s.dir.Ignored()}
-	if outcomes := s.outcomes.Load(); outcomes != nil {
-		out.Changes = *outcomes
+	if h := s.history.Load(); h != nil {
+		out.Changes = h.config
+		out.UserChanges = h.users
 	}
-	if d == nil && state.Rejected == nil && out.Changes == nil {
+	hasChanges := len(out.Changes)+len(out.UserChanges) > 0
+	if d == nil && state.Rejected == nil && !hasChanges {
 		return nil
 	}
 	if d != nil {
@@ -541,7 +544,7 @@ func (s *SiteConfig) HandleRequests(server *admin.Server) {
 	server.Layers = s.dir.LayersWithEdits
 	api.GetSiteConfig.Handle(server, s.get)
 	api.ValidateSiteConfig.Handle(server, s.validate)
-	api.ProposeSiteConfig.Handle(server, func(ctx context.Context, p api.Proposal) error { return s.propose(ctx, &p.Document, p.Force) })
+	api.ProposeSiteConfig.Handle(server, s.propose)
 	api.CheckRollout.Handle(server, s.checkRollout)
 	api.CommitSiteConfig.Handle(server, func(ctx context.Context, d configdata.Document) error { return s.commitIfHealthy(ctx, &d) })
 	api.CancelSiteConfig.Handle(server, s.cancel)
@@ -598,14 +601,15 @@ func (s *SiteConfig) complete(d *configdata.Document) {
 }
 
 // propose handles api.ProposeSiteConfig.
-func (s *SiteConfig) propose(ctx context.Context, d *configdata.Document, force bool) error {
+func (s *SiteConfig) propose(ctx context.Context, proposal api.Proposal) error {
+	d := &proposal.Document
 	s.proposeMu.Lock()
 	defer s.proposeMu.Unlock()
 	site, err := s.get(ctx)
 	if err != nil {
 		return err
 	}
-	audit.SetDetails(ctx, auditDetails{d.Revision, siteconfig.ChangedOptions(cmp.Or(site.Committed, site.Inherited), d), force})
+	audit.SetDetails(ctx, auditDetails{d.Revision, siteconfig.ChangedOptions(cmp.Or(site.Committed, site.Inherited), d), proposal.Force})
 	if err := s.checkLatest(site, cmp.Or(site.Committed, s.dir.State().Current)); err != nil { // the change would drop the options of that revision
 		return err
 	}
@@ -623,12 +627,15 @@ func (s *SiteConfig) propose(ctx context.Context, d *configdata.Document, force 
 		return err
 	}
 	var before Flow
-	if !force {
+	if !proposal.Force {
 		if before, err = s.observe(ctx, site, d); err != nil {
 			return err
 		}
 	}
 	if err := s.putBaseline(ctx, site, d.Revision, before); err != nil {
+		return err
+	}
+	if err := s.rememberChange(ctx, site, configdata.Outcome{Revision: d.Revision, Label: proposal.Label, State: configdata.RollingOut}); err != nil {
 		return err
 	}
 	return s.put(ctx, keyProposed, d)

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
@@ -70,7 +71,7 @@ func TestOnlyOperatorsChangeSiteConfig(t *testing.T) {
 		return site.Committed.Revision
 	}
 
-	if err := s.propose(await.Context(t), document(1, false, "log.level = 'warn'", false), true); !errors.Is(err, operator.ErrSignature) || !strings.Contains(err.Error(), "--operator-key") {
+	if err := s.propose(await.Context(t), api.Proposal{Document: *document(1, false, "log.level = 'warn'", false), Force: true}); !errors.Is(err, operator.ErrSignature) || !strings.Contains(err.Error(), "--operator-key") {
 		t.Errorf("a request without a signature: got %v, want ErrSignature with a hint", err)
 	}
 	put(keyCommitted, document(9, true, "log.level = 'warn'", false))
@@ -165,7 +166,7 @@ func TestAdmissionAfterRecovery(t *testing.T) {
 	await.NoError(t, s.table.Put(await.Context(t), keyReport+c.Gateway.Name, report))
 	await.NoError(t, s.AwaitCaughtUp(await.Context(t)))
 	await.NoError(t, dir.Commit(&configdata.Document{Site: d.Site, Revision: 2}))
-	err = s.propose(await.Context(t), &configdata.Document{Site: s.gateway.Site.ID(), Revision: 1}, true)
+	err = s.propose(await.Context(t), api.Proposal{Document: configdata.Document{Site: s.gateway.Site.ID(), Revision: 1}, Force: true})
 	if err == nil || !strings.Contains(err.Error(), "revision 3 from before") {
 		t.Errorf("a change that is based on the earlier document: got %v, want a rejection", err)
 	}

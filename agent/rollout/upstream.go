@@ -6,17 +6,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"time"
 
 	"cistern/agent/admin/audit"
 	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
-	"cistern/bridge/auth/operator"
 	"cistern/bridge/downlink"
 	"cistern/gossip/base/human"
-	"cistern/gossip/transport/sitekey"
 )
 
 // keyRejected is the table key for the last change through Kafka that the site rejected. The key is part
@@ -30,30 +26,18 @@ type rejection struct {
 	Reason string            `json:"reason"`
 }
 
-// maxChangeAge limits how long the upstream can hold back a change.
-const maxChangeAge = 30 * 24 * time.Hour
+// maxChangeAge limits how long the upstream can hold back a change. It is the retention of the topic that a site creates.
+const maxChangeAge = 90 * 24 * time.Hour
 
-// Respond implements downlink.Config.HandleRequest.
-func (s *SiteConfig) Respond(ctx context.Context, topic string, payload []byte) ([]byte, error) {
-	if topic != downlink.RequestPrefix+siteconfig.ChangeRequestTopic {
-		return nil, errors.New("the gateway knows no such request")
+// changeConfig starts the rollout of a [siteconfig.ChangeRequest].
+func (s *SiteConfig) changeConfig(ctx context.Context, plain []byte, record *audit.Record) (response configdata.Response, err error) {
+	o := new(siteconfig.ChangeRequest)
+	if err := configdata.Decompress(plain, o); err != nil {
+		return response, err
 	}
-	return s.handleChangeRequest(ctx, payload)
-}
-
-// handleChangeRequest starts the rollout of a sealed change request and returns its [configdata.Outcome] as JSON. An
-// error gives the reason for rejecting the request. A repeated request has no effect.
-func (s *SiteConfig) handleChangeRequest(ctx context.Context, sealed []byte) ([]byte, error) {
-	record := audit.Record{Via: audit.ViaUpstream, Who: audit.Anonymous, Action: "config.propose", Result: audit.Denied}
-	defer func() {
-		if record.Result == audit.Failed && ctx.Err() != nil {
-			record.Result = audit.Started // the gateway is stopping, and the request will be redelivered
-		}
-		s.gateway.Audit.Add(record)
-	}()
-	o, by, err := s.open(sealed)
+	by, err := o.Verify(s.operators, s.gateway.Config.Gateway.Site)
 	if err != nil {
-		return nil, err
+		return response, fmt.Errorf("the change is %w", err)
 	}
 	record.Who = "operator " + by.Label()
 	record.Result = audit.Failed
@@ -63,25 +47,22 @@ func (s *SiteConfig) handleChangeRequest(ctx context.Context, sealed []byte) ([]
 	s.table.AwaitInSync(ctx)
 	site, known := s.site()
 	if !known {
-		return nil, errNotConnected
+		return response, errors.Join(downlink.ErrNotNow, errNotConnected)
 	}
+	response.Outcome = configdata.Outcome{Revision: o.Revision, Label: o.Label, State: configdata.RollingOut}
 	rejected := s.lastRejection()
 	switch last := max(site.NextRevision()-1, rejected.Change.Revision); {
-	case site.Committed.Has(&o.Change):
+	case site.Committed.Has(&o.Change), site.Proposed.Has(&o.Change):
 		record.Result = audit.Repeated
-		return json.Marshal(configdata.Outcome{Revision: o.Revision, State: configdata.Committed})
-	case site.Proposed.Has(&o.Change):
-		record.Result = audit.Repeated
-		return json.Marshal(site.Outcome())
+		response.State, response.Reason = site.StateOf(o.Revision)
+		return response, nil
 	case rejected.Change.Signature == o.Signature:
-		return nil, errors.New(rejected.Reason)
+		return response, errors.New(rejected.Reason)
 	case o.Revision <= last:
-		return nil, fmt.Errorf("the site has seen revision %d, and this is %d: it is an old request, or a workstation's clock is wrong", last, o.Revision)
+		return response, fmt.Errorf("the site has seen revision %d, and this is %d: it is an old request, or a workstation's clock is wrong", last, o.Revision)
 	}
-	// A request from the future is not stored as rejected, because its revision would block all changes until
-	// that time.
-	if now, known := s.gateway.Time.ReliableTime(); known && operator.CheckRevision(uint64(o.Revision), now) != nil {
-		return nil, errors.New("it was signed in the future: correct the workstation's clock")
+	if err := s.checkNotInFuture(o.Revision); err != nil { // not stored as rejected, because of its revision
+		return response, err
 	}
 	var before Flow
 	d, err := s.derive(site, o)
@@ -89,39 +70,32 @@ func (s *SiteConfig) handleChangeRequest(ctx context.Context, sealed []byte) ([]
 		before, err = s.observe(ctx, site, d)
 	}
 	if err != nil {
-		value, _ := json.Marshal(rejection{o.Change, err.Error()}) // cannot fail: only strings and numbers
-		return nil, errors.Join(err, s.table.Put(ctx, keyRejected, value))
+		return s.reject(ctx, site, o, err)
 	}
 	record.Details = auditDetails{d.Revision, siteconfig.ChangedOptions(site.Committed, d), o.Force}
-	if err := s.putBaseline(ctx, site, d.Revision, before); err != nil {
-		return nil, err
+	if err := errors.Join(s.putBaseline(ctx, site, d.Revision, before), s.rememberChange(ctx, site, response.Outcome)); err != nil {
+		return response, errors.Join(downlink.ErrNotNow, err)
 	}
 	if err := s.put(ctx, keyProposed, d); err != nil {
-		return nil, fmt.Errorf("%w; `cistern fleet` shows whether the rollout started anyway", err)
+		return response, fmt.Errorf("%w; `cistern fleet` shows whether the rollout started anyway", err)
 	}
 	record.Result = audit.OK
 	s.gateway.Logger.Info("received a site config change through Kafka", "revision", d.Revision)
-	return json.Marshal(configdata.Outcome{Revision: d.Revision, State: configdata.RollingOut})
+	return response, nil
 }
 
-// open decrypts a request, verifies that an operator signed it for this site, and returns the request and the
-// operator.
-func (s *SiteConfig) open(sealed []byte) (o *siteconfig.ChangeRequest, by operator.PublicKey, err error) {
-	c := s.gateway.Config
-	if len(s.operators) == 0 {
-		return nil, by, errors.New("the site accepts no config changes through Kafka: it has no operators in [site]")
+// reject records why the site does not roll out an operator's change. The reports show that, so the request itself has
+// succeeded, and raises no warning about undelivered commands.
+func (s *SiteConfig) reject(ctx context.Context, site *configdata.Site, o *siteconfig.ChangeRequest, reason error) (response configdata.Response, err error) {
+	response.Outcome = configdata.Outcome{Revision: o.Revision, Label: o.Label, State: configdata.NotAllowed, Reason: reason.Error()}
+	if stale, ok := errors.AsType[*siteconfig.OtherRoutesError](reason); ok {
+		response.Detail = "it has mqtt.route = " + stale.Routes
 	}
-	keys, err := sitekey.LoadAll(c.Site.KeyFile)
-	if err != nil {
-		return nil, by, err
+	value, _ := json.Marshal(rejection{o.Change, reason.Error()}) // cannot fail: only strings and numbers
+	if err := errors.Join(s.rememberChange(ctx, site, response.Outcome), s.table.Put(ctx, keyRejected, value)); err != nil {
+		return response, errors.Join(reason, err)
 	}
-	if o, err = siteconfig.OpenChangeRequest(sealed, keys); err != nil {
-		return nil, by, err
-	}
-	if by, err = o.Verify(s.operators, c.Gateway.Site); err != nil {
-		return nil, by, fmt.Errorf("the change is %w", err)
-	}
-	return o, by, nil
+	return response, nil
 }
 
 // lastRejection returns the last rejection, or the zero value.
@@ -140,6 +114,9 @@ func (s *SiteConfig) derive(site *configdata.Site, o *siteconfig.ChangeRequest) 
 	if now, known := s.gateway.Time.ReliableTime(); known && now.Sub(time.Unix(o.Revision, 0)) > maxChangeAge {
 		return nil, fmt.Errorf("it was signed more than %s ago: send it again", human.Age(maxChangeAge))
 	}
+	if o.Revision <= s.restarted() {
+		return nil, errors.New(reasonBeforeRestart)
+	}
 	hasInherited := site.Inherited != nil || site.LacksInherited
 	if hasInherited && o.Replacement == nil {
 		return nil, errors.New("a gateway has a site config from before the site, which this change would drop: send the whole site config with `cistern config apply`")
@@ -151,7 +128,7 @@ func (s *SiteConfig) derive(site *configdata.Site, o *siteconfig.ChangeRequest) 
 	switch p := site.Pending(); {
 	case p != nil && p.Derived == nil && s.isRollingOut(site, p):
 		return nil, fmt.Errorf("revision %d from an operator on site is being rolled out: send it again", p.Revision)
-	case p != nil && p.Derived != nil && rejectionReason(site, p) == "":
+	case p != nil && p.Derived != nil && site.RejectionOf(p) == "":
 		from = p
 	}
 	d, err := o.Derive(site.ID, from)
@@ -168,17 +145,10 @@ func (s *SiteConfig) derive(site *configdata.Site, o *siteconfig.ChangeRequest) 
 	if _, err := d.Pack(); err != nil {
 		return nil, err
 	}
-	return d, s.check(d)
-}
-
-// rejectionReason returns the name and reason of a gateway that rejected d, or "".
-func rejectionReason(site *configdata.Site, d *configdata.Document) string {
-	for _, name := range slices.Sorted(maps.Keys(site.Reports)) {
-		if r := site.Reports[name]; r.Revision == d.Revision && r.Phase == configdata.Rejected {
-			return name + ": " + r.Reason
-		}
+	if err := s.check(d); err != nil {
+		return nil, err
 	}
-	return ""
+	return d, o.CheckAgainst(s.dir.Layers(), cmp.Or(from, site.Inherited), d)
 }
 
 // decide commits or cancels a change that came via the upstream, as the operator's command does for other
@@ -196,7 +166,7 @@ func (s *SiteConfig) decide(ctx context.Context, site *configdata.Site, candidat
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*s.table.Timeout(reportTimeout))
 	defer cancel()
-	reason := rejectionReason(site, d)
+	reason := site.RejectionOf(d)
 	if reason == "" {
 		blocker, _ := s.commitBlocker(ctx, site, d)
 		switch {
@@ -219,16 +189,4 @@ func (s *SiteConfig) auditOutcome(action string, d *configdata.Document, err err
 		s.gateway.Audit.Add(audit.Record{Via: audit.ViaGateway, Who: "health check", Action: action, Details: auditDetails{Revision: d.Revision}, Result: audit.OK})
 	}
 	return err
-}
-
-// recordOutcomes saves the outcomes of the latest changes via the upstream for Describe.
-func (s *SiteConfig) recordOutcomes(site *configdata.Site) {
-	var all []configdata.Outcome
-	if o := site.Outcome(); o != nil {
-		all = append(all, *o)
-	}
-	if r := s.lastRejection(); r.Change.Revision >= site.NextRevision() {
-		all = append(all, configdata.Outcome{Revision: r.Change.Revision, State: configdata.NotAllowed, Reason: r.Reason})
-	}
-	s.outcomes.Store(&all)
 }

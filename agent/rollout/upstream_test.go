@@ -17,6 +17,7 @@ import (
 	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
+	"cistern/bridge/downlink"
 	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 	"cistern/gossip/transport/sitekey"
@@ -70,7 +71,7 @@ func (s *remoteSite) seal(o *siteconfig.ChangeRequest, by *operator.Key, k sitek
 // expect sends the site a request. want is a substring of the response or error.
 func (s *remoteSite) expect(sealed []byte, want string) {
 	s.t.Helper()
-	response, err := s.handleChangeRequest(await.Context(s.t), sealed)
+	response, err := s.Respond(await.Context(s.t), downlink.RequestPrefix+siteconfig.ChangeRequestTopic, sealed)
 	if got := fmt.Sprint(string(response), err); !strings.Contains(got, want) {
 		s.t.Fatalf("got %s, want %s", got, want)
 	}
@@ -93,7 +94,8 @@ func (s *remoteSite) decideAfter(phase configdata.Phase) string {
 	ctx := await.Context(s.t)
 	await.NoError(s.t, s.report(ctx, configdata.Report{Revision: s.content().Proposed.Revision, Phase: phase}))
 	await.NoError(s.t, s.decide(ctx, s.content(), nil))
-	return s.content().Outcome().State
+	state, _ := s.content().StateOf(s.content().Proposed.Revision)
+	return state
 }
 
 func (s *remoteSite) commit(o *siteconfig.ChangeRequest) {
@@ -118,7 +120,7 @@ func TestForgedRequestsChangeNothing(t *testing.T) {
 	elsewhere.Site = "plant-9"
 	s.submit(elsewhere, `signed for the site "plant-9"`)
 	s.submit(s.request(2*24*3600, "log.level", "warn"), "signed in the future")
-	s.submit(s.request(-31*24*3600, "log.level", "warn"), "send it again")
+	s.submit(s.request(-91*24*3600, "log.level", "warn"), "send it again")
 	operators := s.operators
 	s.operators = nil
 	s.submit(o, "it has no operators")

@@ -25,6 +25,15 @@ type AddressBook struct {
 	// Expect replaces bootstrap_expect until this gateway is a member: 1 for the first gateway of a site, and
 	// 0 for one that was invited to an existing site, and must not form another. Nil keeps bootstrap_expect.
 	Expect *int `json:"expect,omitempty"`
+	// Restarted is when this gateway's card was made, if it starts an existing site again. The card has the changes from
+	// before that time, and the site must not take them from Kafka once more.
+	Restarted time.Time `json:"restarted,omitzero"`
+}
+
+// Restarted returns [AddressBook.Restarted] of the gateway that c configures.
+func Restarted(c *config.Config) time.Time {
+	keys, _ := sitekey.LoadAll(c.Site.KeyFile) // a standalone gateway has none
+	return loadAddressBook(c.Gateway.Data, keys).Restarted
 }
 
 const (
@@ -102,7 +111,7 @@ func (s *ReplicatedSite) maintainAddressBook(ctx context.Context) error {
 func (s *ReplicatedSite) updateAddressBook() {
 	before := s.addressBook.Load()
 	image := s.Image()
-	next := AddressBook{Key: s.fingerprint, Gateways: map[string]string{}}
+	next := AddressBook{Key: s.fingerprint, Gateways: map[string]string{}, Restarted: before.Restarted}
 	if s.IsOutside() {
 		next.Expect = before.Expect
 	}

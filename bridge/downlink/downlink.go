@@ -57,12 +57,18 @@ type Config struct {
 
 	// HandleRequest executes an admin request, which is a command whose topic starts with RequestPrefix. It must
 	// authenticate the sender, because Allows does not apply. The response is JSON and is included in the
-	// receipt. After a crash, it may be called again for the same request. If it is nil, admin requests are
-	// rejected.
+	// receipt. It is called again for the same request after a crash and after [ErrNotNow], and anyone who can write to
+	// the upstream can replay a request, so it must recognize old ones. If it is nil, admin requests are rejected.
 	HandleRequest func(ctx context.Context, topic string, payload []byte) (response []byte, err error)
+	// RequestsSince is the time from which a site with a new disk needs the admin requests, even if they are old. It may be zero.
+	RequestsSince time.Time
 
 	Logger *slog.Logger
 }
+
+// ErrNotNow is returned by Config.HandleRequest if the site can't execute a request at the moment. The request stays
+// pending, ahead of later ones.
+var ErrNotNow = errors.New("the request is deferred")
 
 // replicatedLog is a log from Config.Logs that has replicas on other gateways. *sitelog.Log implements it and
 // documents the methods.

@@ -7,6 +7,7 @@ import (
 	"math"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -146,9 +147,10 @@ func (in *Inbox) Add(ctx context.Context, c *Command) error {
 		in.Skip(c.Origin)
 		return nil
 	}
-	inDoubt := c.Origin.Next <= in.last[c.Origin.Partition].InDoubtBelow
 	origin := in.carryInDoubt(c.Origin)
 	topic := record.TopicOf(&c.Record)
+	// An admin request is safe to repeat, and a revocation must reach a site however long that was offline.
+	inDoubt := c.Origin.Next <= in.last[c.Origin.Partition].InDoubtBelow && !strings.HasPrefix(topic, RequestPrefix)
 	id, wantsReceipts := c.id()
 	var receipt []batch.RecordHeader
 	if wantsReceipts {
@@ -212,11 +214,15 @@ func (in *Inbox) isSentSinceStart(c *Command, now time.Time, source TimeSource) 
 }
 
 // OldestRelevant returns the time before which upstream commands are of no use to a site that has no
-// position, because they are older than both this process and the default expiry. ok is false if the time is
+// position, because they are older than this process, the default expiry and Config.RequestsSince. ok is false if the time is
 // unknown. It may block like [Inbox.AwaitTime], and returns the same errors.
 func (in *Inbox) OldestRelevant(ctx context.Context) (t time.Time, ok bool, err error) {
 	now, source, err := in.AwaitTime(ctx)
-	return now.Add(-max(DefaultExpiry, time.Since(in.d.started))), source != NoTime, err
+	t = now.Add(-max(DefaultExpiry, time.Since(in.d.started)))
+	if since := in.d.c.RequestsSince; !since.IsZero() && since.Before(t) {
+		t = since
+	}
+	return t, source != NoTime, err
 }
 
 // Limits on the total time that a process waits for a better [TimeSource] when it finds a backlog of commands

@@ -840,14 +840,14 @@ func (l *ledger) startRequest(ctx context.Context) {
 	offset := l.entries[i].offset
 	l.handlingRequest = true
 	l.running.Go(func() {
-		m, err := fanout.Find(l.log, commandsPartition, offset)
-		if err != nil {
-			_ = retry.Sleep(ctx, checkInterval) // fails only if the ledger is stopping
-			l.results <- func() { l.handlingRequest = false }
+		response, err := l.executeRequest(ctx, offset)
+		if ctx.Err() != nil { // the next ledger executes the request again
 			return
 		}
-		response, err := l.d.handleRequest(ctx, m)
-		if ctx.Err() != nil { // the next ledger executes the request again
+		if errors.Is(err, ErrNotNow) {
+			l.d.limiter.Warn("downlink: an admin request has to wait", "error", err)
+			_ = retry.Sleep(ctx, checkInterval) // fails only if the ledger is stopping
+			l.results <- func() { l.handlingRequest = false }
 			return
 		}
 		l.results <- func() {
@@ -864,9 +864,13 @@ func (l *ledger) startRequest(ctx context.Context) {
 	})
 }
 
-// handleRequest calls Config.HandleRequest. m is nil if the request's record has been lost.
-func (d *Downlink) handleRequest(ctx context.Context, m *record.Message) ([]byte, error) {
+// executeRequest calls Config.HandleRequest for the request at an offset.
+func (l *ledger) executeRequest(ctx context.Context, offset int64) ([]byte, error) {
+	d := l.d
+	m, err := fanout.Find(l.log, commandsPartition, offset)
 	switch {
+	case err != nil:
+		return nil, errors.Join(ErrNotNow, err)
 	case m == nil:
 		return nil, errors.New("the site has lost it")
 	case d.c.HandleRequest == nil:

@@ -16,7 +16,9 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
+	"cistern/agent/admin/sitedir"
 	"cistern/agent/check"
 	"cistern/agent/config"
 	gatewaysite "cistern/agent/site"
@@ -59,6 +61,9 @@ func (c *command) run(args []string) (err error) {
 		return err
 	}
 	if err := c.chooseName(); err != nil {
+		return err
+	}
+	if err := c.settleChanges(); err != nil {
 		return err
 	}
 	if err := c.updateBrokers(); err != nil {
@@ -306,8 +311,13 @@ func (c *command) writeCard(packages map[string]string) (err error) {
 	if content.Site, err = c.siteFiles(); err != nil {
 		return err
 	}
+	book := gatewaysite.AddressBook{Key: identity.Site, Expect: new(1)}
+	restartsSite := c.startsSite && !c.isFirstOfSite && !before.HasRun // it has run before, and the card has none of its data
+	if restartsSite {
+		book.Restarted = time.Now().UTC()
+	}
 	if c.startsSite {
-		if content.First, err = json.Marshal(gatewaysite.AddressBook{Key: identity.Site, Expect: new(1)}); err != nil {
+		if content.First, err = json.Marshal(book); err != nil {
 			return err
 		}
 	}
@@ -316,6 +326,9 @@ func (c *command) writeCard(packages map[string]string) (err error) {
 	}
 	if name := c.abandonedName(); name != "" {
 		c.site.forget(name)
+	}
+	if restartsSite {
+		return sitedir.Forget(c.site.dir)
 	}
 	return nil
 }

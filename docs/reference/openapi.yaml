@@ -1651,6 +1651,9 @@ components:
         force:
           description: require only that the gateways run it
           type: boolean
+        label:
+          description: see configdata.Outcome
+          type: string
         revision:
           description: starts at 1
           format: int64

@@ -31,6 +31,7 @@ import (
 	"sync"
 	"time"
 
+	"cistern/bridge/auth/userlist"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/chans"
 	"cistern/gossip/base/human"
@@ -95,6 +96,18 @@ func ResultOf(err error) string {
 type Users struct {
 	Set     []string `json:"set,omitempty"` // added, or given a new password
 	Removed []string `json:"removed,omitempty"`
+}
+
+// UsersOf returns the Details of changes, whose names need not be valid.
+func UsersOf(changes []userlist.Change) (names Users) {
+	for _, c := range changes {
+		if c.IsRemoval() {
+			names.Removed = append(names.Removed, fmt.Sprintf("%.256s", c.Name))
+		} else {
+			names.Set = append(names.Set, fmt.Sprintf("%.256s", c.Name))
+		}
+	}
+	return names
 }
 
 // Dir is the subdirectory of the data directory that holds records that are not in the stream yet.

@@ -27,6 +27,8 @@ type KeyFunc func() (*operator.Key, error)
 // Store is the user store of a running gateway. Its list of users is a snapshot, which changes do not update.
 type Store struct {
 	*userlist.List
+	// Record repeats a change in the site's directory. If it is nil, package cardusers finds that directory.
+	Record func(hashes map[string]string) error
 	// RecordErr is the error with which a change that the gateway has could not be repeated in the password file of the
 	// site's SD cards. See package cardusers.
 	RecordErr error
@@ -129,6 +131,10 @@ func (s *Store) record(changes []userlist.Change, hashes map[string]string) {
 	changed := map[string]string{}
 	for _, c := range changes {
 		changed[c.Name] = hashes[c.Name]
+	}
+	if s.Record != nil {
+		s.RecordErr = cmp.Or(s.RecordErr, s.Record(changed))
+		return
 	}
 	s.RecordErr = cmp.Or(s.RecordErr, cardusers.Record(s.Site, s.SiteKey, changed))
 }

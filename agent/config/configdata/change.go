@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"cistern/bridge/auth/operator"
+	"cistern/gossip/base/human"
 )
 
 // Change is a signed change to the site config, made without access to the site's current document. It does
@@ -86,6 +87,17 @@ func (d *Document) Has(c *Change) bool {
 	return d != nil && d.Derived != nil && slices.ContainsFunc(d.Derived.Changes, func(x Change) bool { return x.Signature == c.Signature })
 }
 
+// includes reports whether d is a revision, or was derived from it. d may be nil.
+func (d *Document) includes(revision int64) bool {
+	switch {
+	case d == nil:
+		return false
+	case d.Derived == nil:
+		return d.Revision == revision
+	}
+	return slices.ContainsFunc(d.Derived.Changes, func(c Change) bool { return c.Revision == revision })
+}
+
 // Outcome is the state of a change to the site config, or to the users, at its site.
 //
 // Its JSON is stored in the site's table.
@@ -94,6 +106,32 @@ type Outcome struct {
 	Label    string `json:"label,omitempty"` // the same at all sites that were sent the change
 	State    string `json:"state"`
 	Reason   string `json:"reason,omitempty"`
+}
+
+// HasFailed reports whether the site is known not to have the change.
+func (o Outcome) HasFailed() bool { return o.State == RolledBack || o.State == NotAllowed }
+
+// Limits of an Outcome that a site remembers.
+const (
+	MaxLabelBytes  = 40
+	maxReasonBytes = 1 << 10
+)
+
+// Shortened returns o within its limits.
+func (o Outcome) Shortened() Outcome {
+	o.Label = human.Shorten(o.Label, MaxLabelBytes)
+	o.Reason = human.Shorten(o.Reason, maxReasonBytes)
+	return o
+}
+
+// Response is a site's response to a request through Kafka, in its delivery receipt. Other sites may read the Outcome in the
+// reports, so the names of users and topics go into the remaining fields.
+type Response struct {
+	Outcome
+	Detail          string   `json:"detail,omitempty"`           // completes Reason
+	Skipped         []string `json:"skipped,omitempty"`          // the users that were not changed, if others were
+	UnknownUsers    []string `json:"unknown_users,omitempty"`    // are removed now, but the site had no password for them
+	HasCertificates bool     `json:"has_certificates,omitempty"` // such a user may have logged in with a certificate
 }
 
 // MaxOutcomes is how many changes to its config a site remembers, and how many to its users. Each report has them all.

@@ -90,17 +90,31 @@ func (s *Site) Pending() *Document {
 	return nil
 }
 
-// Outcome returns the state of the last proposed document if it came via the upstream, and nil otherwise.
-func (s *Site) Outcome() *Outcome {
-	switch p := s.Proposed; {
-	case p == nil || p.Derived == nil:
-		return nil
-	case s.IsCommitted(p):
-		return &Outcome{Revision: p.Revision, State: Committed}
-	case s.Pending() != nil:
-		return &Outcome{Revision: p.Revision, State: RollingOut}
+// StateOf returns the [Outcome.State] of a revision that was proposed, and the reason for a rollback. The state is "" if the
+// table no longer tells, because a later proposal has replaced the revision.
+func (s *Site) StateOf(revision int64) (state, reason string) {
+	p := s.Proposed
+	switch {
+	case s.Committed.includes(revision):
+		return Committed, ""
+	case !p.includes(revision):
+		return "", ""
+	case s.Canceled.Revision == p.Revision:
+		return RolledBack, s.Canceled.Reason
+	case s.RejectionOf(p) != "": // the operator's command has ended without canceling it
+		return RolledBack, s.RejectionOf(p)
 	}
-	return &Outcome{Revision: s.Proposed.Revision, State: RolledBack, Reason: s.Canceled.Reason}
+	return RollingOut, ""
+}
+
+// RejectionOf returns the name and reason of a gateway that rejected d, or "".
+func (s *Site) RejectionOf(d *Document) string {
+	for _, name := range slices.Sorted(maps.Keys(s.Reports)) {
+		if r := s.Reports[name]; r.Revision == d.Revision && r.Phase == Rejected {
+			return name + ": " + r.Reason
+		}
+	}
+	return ""
 }
 
 // isFinal reports whether the gateway has stopped retrying d. A committed document is tried several times,

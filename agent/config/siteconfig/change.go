@@ -1,7 +1,7 @@
 package siteconfig
 
 import (
-	"errors"
+	"cmp"
 	"fmt"
 	"maps"
 	"reflect"
@@ -17,6 +17,10 @@ import (
 type ChangeRequest struct {
 	configdata.Change
 	Files map[string]configdata.File `json:"contents,omitempty"` // the files that the change references, by checksum
+
+	// These are encrypted but not signed, so that 0.10.0 can still verify the change. They don't affect the resulting document.
+	Label  string `json:"label,omitempty"`  // see configdata.Outcome
+	Routes string `json:"routes,omitempty"` // the routes that the sender has changed, as TOML; see SetRoutes
 }
 
 // ChangeRequestTopic follows downlink.RequestPrefix in the topic of a change request. It is part of the wire format.
@@ -37,6 +41,14 @@ func (r *ChangeRequest) Set(path, value string) error {
 	}
 	r.Steps = append(r.Steps, step)
 	return nil
+}
+
+// SetRoutes implements Editor. The request has the whole list, because gateways must be able to replay it without their local
+// config. The site rejects it if its routes are not the ones that the sender knows.
+func (r *ChangeRequest) SetRoutes(current, next Routes) error {
+	r.Routes = cmp.Or(r.Routes, current.String())
+	r.Steps = slices.DeleteFunc(r.Steps, func(s configdata.Step) bool { return s.Path == routesOption })
+	return r.Set(routesOption, next.String())
 }
 
 // Unset implements Editor. It never fails, because only the site knows whether the option is set.
@@ -81,15 +93,27 @@ func (r *ChangeRequest) Seal(by *operator.Key, siteKey sitekey.Key) ([]byte, err
 	return siteKey.Seal(packed), err
 }
 
-// OpenChangeRequest decrypts a request that Seal encrypted with one of keys. It does not verify the signature.
-func OpenChangeRequest(sealed []byte, keys []sitekey.Key) (*ChangeRequest, error) {
-	for _, k := range keys {
-		if packed, ok := k.Open(sealed); ok {
-			o := new(ChangeRequest)
-			return o, configdata.Decompress(packed, o)
-		}
+// OtherRoutesError means that a change would overwrite routes that its sender does not know.
+type OtherRoutesError struct {
+	Routes string // those of the site, as TOML
+}
+
+func (*OtherRoutesError) Error() string {
+	return "the site has other routes than its directory: copy them into cistern.toml there, or replace them with `cistern config set mqtt.route=[...]`"
+}
+
+// CheckAgainst returns an error if the request changes more than it names, on a gateway with the layers l. from is the
+// document that the request is applied to, and may be nil. next is the result. The error may be an [*OtherRoutesError].
+func (r *ChangeRequest) CheckAgainst(l config.Layers, from, next *configdata.Document) error {
+	l.Site = cmp.Or(from, new(configdata.Document)).Text
+	after := l
+	after.Site = next.Text
+	current := RoutesOf(l).String()
+	losesRoutes := r.Routes != "" && current != r.Routes && current != RoutesOf(after).String()
+	if losesRoutes {
+		return &OtherRoutesError{current}
 	}
-	return nil, errors.New("it is not encrypted with a key of this site: check --key-file")
+	return CheckAccessFiles(l, next, r.Effect().Unset)
 }
 
 // maxChanges limits the length of a Derivation, since every gateway must verify the signature of each change.

@@ -23,6 +23,7 @@ import (
 // Editor accepts an operator's changes. See [Draft] for the documentation of its methods.
 type Editor interface {
 	Set(path, value string) error
+	SetRoutes(current, next Routes) error
 	Unset(path string) error
 	Replace(file, text string) error
 }
@@ -31,7 +32,11 @@ type Editor interface {
 type Draft struct {
 	values map[string]any
 	files  map[string]configdata.File
+	unsets []string // the arguments of Unset
 }
+
+// Unsets returns the paths that were passed to Unset.
+func (d *Draft) Unsets() []string { return d.unsets }
 
 // ErrNotSet is returned by Unset for an option that the site config does not set.
 var ErrNotSet = fault.NotFound.Errorf("is not in the site config")
@@ -56,7 +61,7 @@ func (d *Draft) Replace(file, text string) error {
 }
 
 func (d *Draft) replace(values map[string]any, from *fileSource) error {
-	next := &Draft{values, map[string]configdata.File{}}
+	next := &Draft{values: values, files: map[string]configdata.File{}}
 	from.known = d.files
 	if err := next.addFiles("", values, from); err != nil {
 		return err
@@ -74,6 +79,9 @@ func (d *Draft) Set(path, value string) error {
 	}
 	return d.apply(step)
 }
+
+// SetRoutes changes the routes from current, which are those of the effective config, to next.
+func (d *Draft) SetRoutes(_, next Routes) error { return d.Set(routesOption, next.String()) }
 
 // newStep returns the step for Set. It reads the file that the value names.
 func newStep(path, value string) (configdata.Step, error) {
@@ -109,6 +117,7 @@ func (d *Draft) apply(s configdata.Step) error {
 
 // Unset removes an option, a table or a stream, so that each gateway's local config applies again.
 func (d *Draft) Unset(path string) error {
+	d.unsets = append(d.unsets, path)
 	wasIgnored := d.stopIgnoring(path)
 	if err := d.unset(path); !wasIgnored || !errors.Is(err, ErrNotSet) {
 		return err
@@ -347,7 +356,7 @@ func fileOptions(at string, v any) (all []fileOption) {
 	switch v := v.(type) {
 	case []any:
 		for i, entry := range v {
-			all = append(all, fileOptions(fmt.Sprintf("%s[%d]", at, i), entry)...)
+			all = append(all, fileOptions(entryPath(at, i), entry)...)
 		}
 	case map[string]any:
 		for _, key := range slices.Sorted(maps.Keys(v)) {
@@ -383,7 +392,9 @@ func Streams(d *configdata.Document) map[string]map[string]any {
 func ChangedOptions(a, b *configdata.Document) (names []string) {
 	before, after := optionValues(a), optionValues(b)
 	for _, name := range slices.Concat(slices.Collect(maps.Keys(before)), slices.Collect(maps.Keys(after))) {
-		if !reflect.DeepEqual(before[name], after[name]) {
+		old, wasSet := before[name]
+		value, isSet := after[name]
+		if wasSet != isSet || !reflect.DeepEqual(old, value) {
 			names = append(names, name)
 		}
 	}
@@ -391,26 +402,56 @@ func ChangedOptions(a, b *configdata.Document) (names []string) {
 	return slices.Compact(names)
 }
 
-// optionValues returns a document's values by path, with each file's checksum appended to its name.
+// optionValues is like options, but appends each file's checksum to its name.
 func optionValues(d *configdata.Document) map[string]any {
+	all := options(d)
+	for _, k := range fileOptions("", all) {
+		k.table[k.key] = k.path + d.Files[k.path].SHA256
+	}
+	return all
+}
+
+// options returns a document's values by path, such as stream.NAME.retention. Other lists of tables are one value. The value of
+// an option in config.IgnoreLocalKey is nil. d may be nil.
+func options(d *configdata.Document) map[string]any {
 	if d == nil {
 		return nil
 	}
 	values, _ := config.ParseValues("", []byte(d.Text)) // errors are reported when the document is validated
-	for _, k := range fileOptions("", values) {
-		k.table[k.key] = k.path + d.Files[k.path].SHA256
-	}
-	all := config.Flatten("", values)
-	delete(all, "stream")
 	ignored, _ := values[config.IgnoreLocalKey].([]any)
-	delete(all, config.IgnoreLocalKey)
+	delete(values, config.IgnoreLocalKey)
+	all := ByPath(values)
 	for _, name := range ignored {
 		if _, set := all[fmt.Sprint(name)]; !set {
-			all[fmt.Sprint(name)] = config.IgnoreLocalKey
+			all[fmt.Sprint(name)] = nil
 		}
 	}
-	for name, stream := range Streams(d) {
-		maps.Copy(all, config.Flatten("stream."+name, stream))
-	}
 	return all
+}
+
+// ByPath returns the options of a parsed config by their paths for [Draft.Set].
+func ByPath(values map[string]any) map[string]any {
+	all := config.Flatten("", values)
+	if streams, isList := all["stream"].([]any); isList {
+		delete(all, "stream")
+		for _, entry := range streams {
+			stream, _ := entry.(map[string]any)
+			name, _ := stream["name"].(string)
+			maps.Copy(all, config.Flatten("stream."+name, stream))
+		}
+	}
+	addEmptyTLS(all, "", values)
+	return all
+}
+
+// addEmptyTLS adds the option that an empty tls table stands for.
+func addEmptyTLS(all map[string]any, path string, table map[string]any) {
+	for key, v := range table {
+		if inner, isTable := v.(map[string]any); isTable {
+			addEmptyTLS(all, join(path, key), inner)
+		}
+	}
+	if len(table) == 0 && strings.HasSuffix(path, ".tls") {
+		all[path+".enabled"] = true
+	}
 }

@@ -150,7 +150,7 @@ func (c *changer) table(path string, before, after map[string]any) error {
 func (c *changer) set(path string, v any) error {
 	table, key, err := c.find(path, true)
 	if err != nil {
-		return c.errorAt(path, "", err.Error())
+		return c.from.errorAt(path, "", err.Error())
 	}
 	option := map[string]any{key: v}
 	if err := c.addFiles(strings.TrimSuffix(strings.TrimSuffix(path, key), "."), option, c.from); err != nil {
@@ -182,14 +182,14 @@ func (c *changer) streams(before, after any) error {
 	was, _ := before.([]any)
 	list, isList := after.([]any)
 	if after != nil && !isList {
-		return c.errorAt("stream", "begin each stream with [[stream]]", "must be a list of tables")
+		return c.from.errorAt("stream", "begin each stream with [[stream]]", "must be a list of tables")
 	}
-	for i, entry := range list {
-		stream, _ := entry.(map[string]any)
-		name, _ := stream["name"].(string)
-		if config.StreamIndex(list, name) != i {
-			return c.errorAt(fmt.Sprintf("stream[%d]", i), `give it a unique name, such as name = "alarms"`, "has no name, or the same name as a stream above")
-		}
+	if err := checkStreamNames(list, c.from); err != nil {
+		return err
+	}
+	for _, entry := range list {
+		stream := entry.(map[string]any)
+		name := stream["name"].(string)
 		var old map[string]any
 		if j := config.StreamIndex(was, name); j >= 0 {
 			old = was[j].(map[string]any)
@@ -207,17 +207,30 @@ func (c *changer) streams(before, after any) error {
 		case config.StreamIndex(local, name) < 0:
 			_ = c.unset("stream." + name) // it can only be defined in the draft
 		case c.from.editing:
-			return c.errorAt("", "put it back here, and remove it from each gateway's config file", fmt.Sprintf("the stream %q is missing, but the local config declares it", name))
+			return c.from.errorAt("", "put it back here, and remove it from each gateway's config file", fmt.Sprintf("the stream %q is missing, but the local config declares it", name))
 		}
 	}
 	return nil
 }
 
-func (c *changer) errorAt(path, hint, problem string) error {
+func checkStreamNames(streams []any, from *fileSource) error {
+	for i, entry := range streams {
+		stream, _ := entry.(map[string]any)
+		if name, _ := stream["name"].(string); config.StreamIndex(streams, name) != i {
+			return from.errorAt(entryPath("stream", i), `give it a unique name, such as name = "alarms"`, "has no name, or the same name as a stream above")
+		}
+	}
+	return nil
+}
+
+func entryPath(list string, i int) string { return fmt.Sprintf("%s[%d]", list, i) }
+
+// errorAt returns [configdata.Errors] with the position of path in the text.
+func (from *fileSource) errorAt(path, hint, problem string) error {
 	errs := configdata.Errors{{File: config.SiteConfigName, Key: path, Problem: problem, Hint: hint}}
-	config.Layers{}.Locate(errs, c.from.file, []byte(c.from.text))
+	config.Layers{}.Locate(errs, from.file, []byte(from.text))
 	if errs[0].Line == 0 {
-		errs[0].File = cmp.Or(c.from.file, errs[0].File)
+		errs[0].File = cmp.Or(from.file, errs[0].File)
 	}
 	return errs
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/pelletier/go-toml/v2"
 	"github.com/pelletier/go-toml/v2/unstable"
 
+	"cistern/agent/config"
 	"cistern/gossip/base/textfile"
 )
 
@@ -62,8 +63,8 @@ func plain(text []byte) []byte {
 }
 
 // Set sets an option, such as site.key_file, in the text of a configuration, preserving all other lines and
-// comments. The value is a string, a number, a bool or a slice of these. Options in arrays of tables, such as
-// [[stream]], cannot be set.
+// comments. The value is a string, a number, a bool or a slice of these. For arrays of tables, such as
+// [[stream]], use [SetList].
 func Set(text []byte, key string, value any) ([]byte, error) {
 	text = plain(text)
 	all, err := statements(text)
@@ -125,20 +126,13 @@ func isIn(path, table string) bool { return strings.HasPrefix(path+".", table+".
 
 // format returns a value as TOML. Strings get double quotes, as in all samples.
 func format(value any) string {
-	var words []string
-	switch v := value.(type) {
-	case string:
-		return fmt.Sprintf("%q", v)
-	case []string:
-		for _, entry := range v {
-			words = append(words, format(entry))
-		}
-	case []any:
-		for _, entry := range v {
-			words = append(words, format(entry))
-		}
-	default:
-		return fmt.Sprint(v)
+	words, isWords := value.([]string)
+	if !isWords {
+		return config.FormatValue(value)
 	}
-	return "[" + strings.Join(words, ", ") + "]"
+	var list []any
+	for _, word := range words {
+		list = append(list, word)
+	}
+	return config.FormatValue(list)
 }

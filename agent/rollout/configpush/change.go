@@ -4,8 +4,7 @@
 // With a connection to a gateway, a [Change] validates the new config, proposes it, waits until all gateways run it and
 // pass the health check, and commits it. After a failure it rolls the change back.
 //
-// Without one, [UpstreamCommand] packs the change into a command that the site fetches from its upstream
-// cluster. The site then commits or rolls back automatically.
+// Without one, package dispatch sends the change through Kafka. The site then commits or rolls back automatically.
 package configpush
 
 import (
@@ -33,6 +32,7 @@ type Options struct {
 	Key     *operator.Key // signs the site config; nil if the operator has none
 	Timeout time.Duration // the gateways roll back unless the change is committed within this time
 	Force   bool          // commit without the health check
+	Label   string        // see configdata.Outcome
 }
 
 // Change is a change to the site config. Call [Begin], edit Draft, and then call Prepare and RollOut.
@@ -130,7 +130,7 @@ func (ch *Change) invalid(next *configdata.Document, errs configdata.Errors) err
 // RollOut rolls ch.Next out to all gateways, and commits it or rolls it back. After a failure, a
 // [*fault.Hinted] describes the state of the site.
 func (ch *Change) RollOut(ctx context.Context, logf Logf) error {
-	p := &push{client: ch.Client, key: ch.Key, document: ch.Next, force: ch.Force, logf: logf, printed: map[string]string{}}
+	p := &push{client: ch.Client, key: ch.Key, document: ch.Next, force: ch.Force, label: ch.Label, logf: logf, printed: map[string]string{}}
 	return p.run(ctx)
 }
 

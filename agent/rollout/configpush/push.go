@@ -25,6 +25,7 @@ type push struct {
 	logf       Logf
 	printed    map[string]string // the last line printed for each gateway
 	force      bool              // see api.Proposal
+	label      string            // likewise
 	waitReason string            // the last reason that was printed
 
 	maybeCommitted bool // a commit request got no response
@@ -39,7 +40,7 @@ const pollInterval = time.Second
 // rollout.
 func (p *push) run(parent context.Context) error {
 	p.sign(p.document)
-	if err := api.ProposeSiteConfig.Send(parent, p.client, api.Proposal{Document: *p.document, Force: p.force}); err != nil {
+	if err := api.ProposeSiteConfig.Send(parent, p.client, api.Proposal{Document: *p.document, Force: p.force, Label: p.label}); err != nil {
 		if errors.Is(err, fault.OutcomeUnknown) {
 			return fault.WithHint(err, "`cistern config show` shows whether the change is being rolled out; `cistern config cancel` rolls it back")
 		}

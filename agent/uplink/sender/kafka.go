@@ -44,14 +44,21 @@ type receiptTopic struct {
 	next       map[int32]int64        // next offset per partition; one without an entry is read from its start
 }
 
-// Open returns a Sender for the site c.Gateway.Site that uses c.Uplink. It does not connect yet. It returns
-// ErrNotKafka if the upstream is not Kafka, and ErrNoSite if the site has no name.
-func Open(c *config.Config) (*Sender, error) {
+// Check returns ErrNotKafka if the upstream is not Kafka, and ErrNoSite if the site has no name.
+func Check(c *config.Config) error {
 	switch {
 	case c.Uplink.Upstream() != config.UpstreamKafka:
-		return nil, ErrNotKafka
+		return ErrNotKafka
 	case !c.HasSiteName():
-		return nil, ErrNoSite
+		return ErrNoSite
+	}
+	return nil
+}
+
+// Open returns a Sender for the site c.Gateway.Site that uses c.Uplink, or the error of [Check]. It does not connect yet.
+func Open(c *config.Config) (*Sender, error) {
+	if err := Check(c); err != nil {
+		return nil, err
 	}
 	client, err := uplink.KafkaClient(&c.Uplink, "send")
 	if err != nil {

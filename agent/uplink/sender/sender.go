@@ -27,7 +27,7 @@ import (
 // ErrUnknownOutcome means that it is unknown whether Kafka has stored a command.
 var ErrUnknownOutcome = errors.New("the command may be in Kafka, which has not acknowledged it")
 
-// Errors returned by Open.
+// Errors returned by Check.
 var (
 	ErrNoSite   = errors.New("the site has no name")
 	ErrNotKafka = errors.New("commands need Kafka as the upstream, and this configuration has [uplink.mqtt]")

@@ -311,6 +311,15 @@ func (s *Store) List(withHashes bool) *userlist.List {
 	return l
 }
 
+// Entry returns what List has about a user, including the hash. Its Row is "" for a name that was never stored.
+func (s *Store) Entry(name string) userlist.Entry {
+	s.mu.Lock()
+	s.refresh()
+	s.mu.Unlock()
+	row, _ := s.table.Get(name)
+	return s.entry(name, row)
+}
+
 // entry returns the list entry for a user who has this row in the table. It locks s.mu per user, because
 // verifying all signatures takes seconds on a small board and would block authentication.
 func (s *Store) entry(name string, row []byte) userlist.Entry {

@@ -157,11 +157,11 @@ func TestSiteConfigViaUpstream(t *testing.T) {
 		}
 		return revision
 	}
-	awaitOutcome := func(revision int64, state string) (o *configdata.Outcome) {
+	awaitOutcome := func(revision int64, state string) (o configdata.Outcome) {
 		t.Helper()
 		poll(t, func() bool {
-			o = s.siteConfig(a).Outcome()
-			return o != nil && o.Revision == revision && o.State != configdata.RollingOut
+			o.State, o.Reason = s.siteConfig(a).StateOf(revision)
+			return o.State != "" && o.State != configdata.RollingOut
 		}, "the end of the rollout")
 		if o.State != state {
 			t.Fatalf("got %+v, want %s", o, state)

@@ -104,6 +104,15 @@ func Find(site string) string {
 	return l[site].File
 }
 
+// Files returns the results of [Find] for all sites.
+func Files() (all []string) {
+	l, _ := readList() // Record reports the error
+	for _, e := range l {
+		all = append(all, e.File)
+	}
+	return all
+}
+
 // IsCurrent reports whether a password file has every change that was made on this workstation since [Register].
 func IsCurrent(file string) bool {
 	l, _ := readList() // without the list, nothing is known
