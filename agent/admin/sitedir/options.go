@@ -1,6 +1,7 @@
 package sitedir
 
 import (
+	"bytes"
 	"fmt"
 	"maps"
 	"slices"
@@ -49,6 +50,8 @@ func differences(a, b options) (paths []string) {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(both)), func(path string) bool { return a[path] == b[path] })
 }
 
+var crlf = []byte("\r\n")
+
 // editText sets options in the text of a config. It keeps the other lines, and the comments.
 func editText(text []byte, changes options) ([]byte, error) {
 	want, err := readOptions(text)
@@ -56,6 +59,11 @@ func editText(text []byte, changes options) ([]byte, error) {
 		return nil, err
 	}
 	maps.Copy(want, changes)
+	lineEnd := []byte("\n")
+	if bytes.Contains(text, crlf) {
+		lineEnd = crlf
+		text = bytes.ReplaceAll(text, crlf, []byte("\n"))
+	}
 	// An empty tls table stands for enabled = true, so one edit may call for another.
 	for range 3 {
 		have, err := readOptions(text)
@@ -64,7 +72,7 @@ func editText(text []byte, changes options) ([]byte, error) {
 		}
 		paths := differences(have, want)
 		if len(paths) == 0 {
-			return text, nil
+			return bytes.ReplaceAll(text, []byte("\n"), lineEnd), nil
 		}
 		for _, path := range paths {
 			if text, err = editOption(text, path, want); err != nil {

@@ -54,7 +54,7 @@ func (d *Dir) plan(e siteconfig.Effect, s *state) (p *planner, err error) {
 			values[path] = config.FormatValue(value)
 			continue
 		}
-		for _, inner := range p.current.within(path) {
+		for _, inner := range slices.Concat(p.current.within(path), p.patch.Options.within(path)) {
 			p.patch.Options[inner] = ""
 		}
 	}

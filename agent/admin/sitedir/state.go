@@ -149,6 +149,19 @@ func (d *Dir) Settle(config, users []configdata.Outcome) (failed []configdata.Ou
 	return failed, err
 }
 
+// End is like Settle for one change whose outcome has come in a receipt, which tells nothing about the others.
+func (d *Dir) End(o configdata.Outcome, toUsers bool) error {
+	return d.update(func(s *state) error {
+		for i := range s.Pending {
+			if p := &s.Pending[i]; p.Revision == o.Revision && p.ToUsers == toUsers {
+				p.learn([]configdata.Outcome{o})
+			}
+		}
+		_, err := d.settle(s)
+		return err
+	})
+}
+
 // stateUnknown is the State of a change that the site's reports no longer list. The directory keeps it.
 const stateUnknown = "unknown"
 

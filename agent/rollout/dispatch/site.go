@@ -167,15 +167,5 @@ func (s *Site) settle(r *Rollout) {
 	}
 	outcome := s.Response.Outcome
 	outcome.Revision = r.Revision // a receipt may lack it
-	var report Report
-	if s.reports != nil {
-		report = s.reports.last(s.Name())
-	}
-	if r.ToUsers {
-		report.Users = append([]configdata.Outcome{outcome}, report.Users...)
-	} else {
-		report.Config = append([]configdata.Outcome{outcome}, report.Config...)
-	}
-	_, err := s.Dir.Settle(report.Config, report.Users)
-	s.DirErr = errors.Join(s.DirErr, err)
+	s.DirErr = errors.Join(s.DirErr, s.Dir.End(outcome, r.ToUsers))
 }
