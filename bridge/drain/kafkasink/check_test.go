@@ -274,7 +274,7 @@ func TestCheckOnlyNotesWhatRequestsLack(t *testing.T) {
 				t.Errorf("got %+v, want a note with a command", f)
 			}
 		}
-		if got, want := strings.Join(notes, ", "), "topic commands, topic cistern-receipts.a, command group"; got != want {
+		if got, want := strings.Join(notes, ", "), "topic cistern-receipts.a, topic commands, command group"; got != want {
 			t.Errorf("got notes about %q, want %q", got, want)
 		}
 		if want := "exactly-once, ordered per partition."; r.Guarantee != want {

@@ -85,6 +85,9 @@ func (c *checker) topicChecks() (all []*topicCheck) {
 		}
 		all = append(all, t)
 	}
+	if c.needs.RequestsOnly {
+		all = append(all, c.requestReceiptsCheck())
+	}
 	add := func(topic kafka.NewTopic, need permission, effect string) {
 		command := "`" + createCommand(cfg.Client.Brokers[0], topic)
 		all = append(all, &topicCheck{checker: c, topic: topic, command: command, needs: []permission{need}, effect: effect})
@@ -96,7 +99,6 @@ func (c *checker) topicChecks() (all []*topicCheck) {
 	case c.needs.RequestsOnly:
 		add(c.needs.Commands, mayRead, "; the site can't be managed through Kafka")
 		all[len(all)-1].isOptional = true
-		all = append(all, c.requestReceiptsCheck())
 	case c.needs.Commands.Name != "":
 		add(c.needs.Commands, mayRead, "; the site will get no commands")
 	}

@@ -72,7 +72,7 @@ func TestCardWithoutPermissionForRequests(t *testing.T) {
 	g, ledger := s.startGateway(t, fmt.Sprintf(cardConfig, keyFile, owner.Public(), freeAddress(t), freeAddress(t), s.secure), guidePassword)
 
 	s.runScripts(t, awaitCure(t, g, "can't be managed through Kafka", func() {
-		expectCheck(t, g, false, `(?s)note +topic cistern.commands.plant.*note +topic plant.cistern-receipts.*note +command group.*Guarantee: exactly-once`)
+		expectCheck(t, g, false, `(?s)note +topic plant.cistern-receipts.*note +topic cistern.commands.plant.*note +command group.*Guarantee: exactly-once`)
 	}), "kafka-acls.sh")
 	must(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return d.Downlink.Reading }))
 	s.runScripts(t, awaitCure(t, g, "does not keep the site's offset", func() {}), "kafka-acls.sh")
