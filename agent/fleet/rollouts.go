@@ -5,6 +5,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"sort"
 	"strings"
 
 	"cistern/agent/config/configdata"
@@ -92,14 +93,16 @@ func (s *siteChanges) isWaitingFor(sent Sent) bool {
 func (v *View) setRollouts(sent []Sent) {
 	sites := v.siteChanges(sent)
 	infos := listChanges(sites)
-	newestFirst := slices.SortedFunc(maps.Keys(infos), func(a, b change) int {
+	newestFirst := make([]change, 0, len(infos))
+	for c := range infos {
+		newestFirst = append(newestFirst, c)
+	}
+	sort.Slice(newestFirst, func(i, j int) bool { // unlike slices.SortFunc, it keeps the binary small
+		a, b := newestFirst[i], newestFirst[j]
 		if order := cmp.Or(cmp.Compare(infos[b].rank, infos[a].rank), cmp.Compare(a.label, b.label)); order != 0 {
-			return order
+			return order < 0
 		}
-		if a.toUsers { // the two differ in nothing else
-			return 1
-		}
-		return -1
+		return b.toUsers && !a.toUsers
 	})
 	v.Rollouts = []Rollout{}
 	for i, c := range newestFirst {
@@ -128,7 +131,7 @@ func (v *View) siteChanges(sent []Sent) []siteChanges {
 	for name, sent := range silent {
 		all = append(all, siteChanges{name: name, sent: sent})
 	}
-	slices.SortFunc(all, func(a, b siteChanges) int { return cmp.Compare(a.name, b.name) })
+	sort.Slice(all, func(i, j int) bool { return all[i].name < all[j].name })
 	return all
 }
 
@@ -225,9 +228,10 @@ func newRollout(c change, first int64, sites []siteChanges) Rollout {
 		r.Groups[n].Count++
 		counts[state]++
 	}
-	slices.SortFunc(r.Groups, func(a, b RolloutGroup) int {
+	sort.Slice(r.Groups, func(i, j int) bool {
+		a, b := &r.Groups[i], &r.Groups[j]
 		byState := cmp.Compare(slices.Index(rolloutStates, a.State), slices.Index(rolloutStates, b.State))
-		return cmp.Or(byState, cmp.Compare(b.Count, a.Count), cmp.Compare(a.Reason, b.Reason))
+		return cmp.Or(byState, cmp.Compare(b.Count, a.Count), cmp.Compare(a.Reason, b.Reason)) < 0
 	})
 	texts := []string{human.Count(counts[configdata.Committed]) + " " + configdata.Committed}
 	for _, state := range rolloutStates {
