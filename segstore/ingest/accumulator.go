@@ -103,6 +103,8 @@ type partition struct {
 	open   *pendingBatch // the batch that the next record goes into; nil if there is none
 	held   int           // this partition's contribution to collector.held
 	late   int           // number of in-flight batches that no group is waiting for anymore
+
+	appended, completed uint64 // records so far; they get their results in order
 }
 
 // New returns an Accumulator that runs until Close is called.

@@ -145,6 +145,7 @@ func (c *collector) append(ctx context.Context, from *Sender, p *partition, r *b
 		b.reviewed = append(b.reviewed, reviewed{Reviewer: from.Reviewer, topic: from.Topic, index: int32(len(b.waiters)), isOverdue: from.IsOverdue})
 	}
 	b.waiters = append(b.waiters, waiter{completion, seq})
+	p.appended++
 	isRetained := r.IsRetained()
 	b.hasRetained = b.hasRetained || isRetained
 	if drawn != nil {

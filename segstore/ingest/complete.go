@@ -111,6 +111,7 @@ func (c *collector) releaseBatch(s *sentBatch) {
 		return // already completed by failInFlight
 	}
 	c.hold(s.partition, -s.bytes)
+	s.partition.completed += s.appended
 	c.overdraft.add(-1, s.draws...)
 	c.removeTopics(s)
 	c.sharing.noteCommit(time.Since(s.takenAt))

@@ -1,6 +1,7 @@
 package ingest
 
 import (
+	"context"
 	"math"
 	"slices"
 	"time"
@@ -205,16 +206,46 @@ func (a *Accumulator) Flush(match func(stream, topic string) bool) (done []<-cha
 				done = append(done, p.done)
 			}
 		}
-		if len(done) == before {
-			return
-		}
-		c.endSharing()
-		if due := time.Now().Add(c.throttle()); due.Before(c.deadline) {
-			c.deadline = due
-			chans.Wake(c.wake)
+		if len(done) > before {
+			c.commitSoon()
 		}
 	})
 	return done
+}
+
+// resultsPollInterval is how often AwaitResults checks. Polling keeps the commit path free of work for it.
+const resultsPollInterval = 2 * time.Millisecond
+
+// AwaitResults commits the records that were appended to a partition before the call, and waits until they have their
+// results or ctx is canceled. Only the Budget still delays them.
+func (a *Accumulator) AwaitResults(ctx context.Context, id metadata.PartitionID) {
+	a.mu.RLock()
+	p := a.partitions[id]
+	a.mu.RUnlock()
+	if p == nil {
+		return
+	}
+	c := p.collector
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	end := p.appended
+	if p.completed < end {
+		c.commitSoon()
+	}
+	for p.completed < end && ctx.Err() == nil {
+		c.mu.Unlock()
+		time.Sleep(resultsPollInterval)
+		c.mu.Lock()
+	}
+}
+
+// commitSoon ends the waits and the commit windows of the queued records. c.mu must be held.
+func (c *collector) commitSoon() {
+	c.endSharing()
+	if due := time.Now().Add(c.throttle()); due.Before(c.deadline) {
+		c.deadline = due
+		chans.Wake(c.wake)
+	}
 }
 
 // StopWaiting makes all records commit without delay from now on, because the gateway is stopping.

@@ -70,6 +70,7 @@ type sentBatch struct {
 	takenAt   time.Time // when its commit started
 	draws     []*draw
 	topics    *pendingTopics
+	appended  uint64 // its records, including any that a review withdraws
 }
 
 // report adds an event. The journal may call it from any goroutine.
@@ -120,6 +121,7 @@ func (c *collector) takeBatches(g *group) {
 		s.Partition = b.partition.id
 		s.Acks = b.acks
 		s.Records = len(b.waiters)
+		s.appended = uint64(len(b.waiters))
 		s.Deferred = b.deferredFor
 		if c.acc.cfg.Journal.IsLocal() { // its batches are never deferred, but wait for the previous group however long that takes
 			s.Deferred = max(time.Since(b.deadline), 0)
