@@ -156,7 +156,7 @@ func TestBusyClientsLeaveMemoryForOthers(t *testing.T) {
 
 // The server may end a connection while its client is authenticating. This test relies on the race detector.
 func TestEndDuringAuthentication(t *testing.T) {
-	s := New(Config{Auth: anyUser{}})
+	s := New(Config{Routes: new(Router), Auth: anyUser{}})
 	clientEnd, serverEnd := net.Pipe()
 	defer clientEnd.Close()
 	defer serverEnd.Close()

@@ -80,8 +80,7 @@ const (
 
 // Routes maps topics to partitions. The routes may change while the server runs; a [Router] implements those that don't.
 type Routes interface {
-	// Router is called for each CONNECT. A connection keeps the same Router for its lifetime, so that all of
-	// its records with a given key go to the same partition.
+	// Router returns the same Router for as long as the routes don't change. A new one takes effect with [Server.Reroute].
 	Router() *Router
 	// Routable returns the partitions of all streams that a later route could name.
 	Routable() []metadata.PartitionID
@@ -148,7 +147,10 @@ type Config struct {
 	Routes   Routes
 	Appender Appender
 	// Hurry ends the wait of the Appender's records for others to share their commit. It must not block.
-	Hurry     func()
+	Hurry func()
+	// AwaitResults waits until the records that the Appender has accepted for a partition have their results, or ctx is canceled.
+	AwaitResults func(ctx context.Context, p metadata.PartitionID)
+
 	Keeper    Keeper // nil if the Appender takes any amount of rejected messages
 	Disks     Disks
 	DiskQuota *quota.Disk // divides the backlog's disk space among clients; nil if any client may fill it

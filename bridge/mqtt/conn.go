@@ -61,7 +61,6 @@ type conn struct {
 	sessionKey        string          // client ID scoped by user (see clientid.go); never displayed or put in a record; set with Server.mu held
 	principal         quota.Principal // set before authenticated
 	keepAlive         time.Duration   // 1.5 times the keep alive; 0 if there is none
-	router            *Router         // nil before the CONNACK
 	clientLimits      clientLimits    // set with mu held
 	ctx               context.Context // canceled when the connection ends; replaced once with mu held, see renewContext
 	cancel            context.CancelFunc
@@ -71,6 +70,7 @@ type conn struct {
 	clock           readClock
 	activity        activity
 	scratch         *scratch // nil unless a packet is being handled
+	router          *Router  // the one that routeCache is from; nil before the CONNACK
 	routeCache      destinations
 	aliases         topicAliases
 	reader          *fanout.Reader  // nil without subscriptions

@@ -216,7 +216,7 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 // connected sends a successful CONNACK and prepares c to receive further packets.
 func (c *conn) connected(p *packet.Connect, present bool) {
 	c.in.SetMaxSize(c.s.limits.PacketBytes)
-	c.router = c.s.config.Routes.Router()
+	c.router = c.s.router()
 	c.cleanStart = p.CleanStart
 	keepAlive := c.effectiveKeepAlive(p)
 	c.keepAlive = keepAlive * 3 / 2

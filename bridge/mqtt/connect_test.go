@@ -242,7 +242,7 @@ func TestLocalhostLeavesIPv6ToALaterListener(t *testing.T) {
 	}
 	ln.Close()
 	port := fmt.Sprint(porttest.Number(t))
-	s := New(Config{Listeners: []Listener{{Address: "localhost:" + port}, {Address: "[::1]:" + port}}, Appender: newStore()})
+	s := New(Config{Routes: new(Router), Listeners: []Listener{{Address: "localhost:" + port}, {Address: "[::1]:" + port}}, Appender: newStore()})
 	if err := s.Listen(); err != nil {
 		t.Fatal(err)
 	}
@@ -257,7 +257,7 @@ func TestListenReportsAddressInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer ln.Close()
-	s := New(Config{Listeners: []Listener{{Address: "127.0.0.1:0"}, {Address: ln.Addr().String()}}, Appender: newStore()})
+	s := New(Config{Routes: new(Router), Listeners: []Listener{{Address: "127.0.0.1:0"}, {Address: ln.Addr().String()}}, Appender: newStore()})
 	if err := s.Listen(); err == nil || !strings.Contains(err.Error(), ln.Addr().String()) {
 		t.Errorf("got %v, want an error that names the address in use", err)
 	}

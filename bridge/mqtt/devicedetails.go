@@ -115,7 +115,7 @@ func (s *Server) countQueue(ctx context.Context, q *queue) (n int64, incomplete 
 	go func() { // a read from another gateway may outlast ctx
 		defer func() { <-s.counting }()
 		ok := true
-		for _, p := range s.partitionsForAnyRoute(s.config.Routes.Router(), "#") {
+		for _, p := range s.partitions("#") {
 			position := q.state.Positions[p] // 0 if the partition is newer than the session
 			err := s.fanout.Scan(ctx, p, position, q.matches, func(m *record.Message) {
 				if q.holds(m) {

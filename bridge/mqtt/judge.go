@@ -28,7 +28,7 @@ const maxCachedPublishers = 1024
 
 // NewJudge returns a Judge with the current routes.
 func (s *Server) NewJudge() *Judge {
-	return &Judge{server: s, router: s.config.Routes.Router(), permissions: map[aclSubject]auth.Permissions{}}
+	return &Judge{server: s, router: s.router(), permissions: map[aclSubject]auth.Permissions{}}
 }
 
 var errTruncated = fmt.Errorf("%w: only its first bytes were kept", ingest.ErrTooLarge)

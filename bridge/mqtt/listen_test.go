@@ -127,7 +127,7 @@ func TestListenerACL(t *testing.T) {
 // When a client's gateway fails, another gateway publishes its will. That gateway may have the listener's ACL
 // at a different path, or not at all.
 func TestListenerACLFromAnotherGateway(t *testing.T) {
-	s := New(Config{ListenerAccess: map[string]auth.Access{"/here/own": listenerACL{}, "/a/twice": listenerACL{}, "/b/twice": listenerACL{}}})
+	s := New(Config{Routes: new(Router), ListenerAccess: map[string]auth.Access{"/here/own": listenerACL{}, "/a/twice": listenerACL{}, "/b/twice": listenerACL{}}})
 	for path, want := range map[string]bool{"/there/own": true, "/a/twice": true, "/there/twice": false, "/there/other": false} {
 		if got := s.permissionsOf(session.Owner{User: "adam", ACL: path}, "c").MayPublish("own/adam/x"); got != want {
 			t.Errorf("%s: got %v, want %v", path, got, want)

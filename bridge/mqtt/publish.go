@@ -18,7 +18,8 @@ import (
 //
 //  1. The packet is decoded. A QoS 1 or 2 message gets an entry in the client's ack queue, identified by seq
 //     (publish). If the queue is at the Receive Maximum, the connection stops reading until there is space.
-//  2. The topic's route selects a partition, and the message becomes a record (submit).
+//  2. The topic's route selects a partition, and the message becomes a record (submit). While a route change is moving
+//     the topic, the connection waits first; see reroute.go.
 //  3. The Appender copies the record and returns (store). The connection goes on to the next packet, so many
 //     messages of one client can share a commit. If nobody waits for it, the record may wait for others; see pace.go.
 //  4. When the record is committed (or sooner, if its stream's acks is 0 or 1), the Appender calls conn.Complete, which
@@ -156,12 +157,24 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 		// This site drained the message, and a client has brought it back. Stored again, it would circle forever.
 		c.s.count.loopedBack.Inc()
 		c.settle(p, seq, packet.Success)
-	case p.QoS == 0:
-		c.publishQoS0(p)
 	default:
-		c.publishReliable(p, seq)
+		c.publishRouted(p, seq)
 	}
 	return nil
+}
+
+// publishRouted sends a valid message to the partition that its route selects.
+func (c *conn) publishRouted(p *packet.Publish, seq uint64) {
+	routing := c.s.routing.Load()
+	d := c.destination(routing, p.Topic)
+	if p.QoS == 0 {
+		c.publishQoS0(d, p)
+	} else {
+		c.publishReliable(d, p, seq)
+	}
+	if c.s.router() != routing.router { // the record may have come too late for Reroute to wait for it
+		c.s.settle(c.ctx, d.partition)
+	}
 }
 
 // decode decodes a PUBLISH, and returns an error if it violates the specification.
@@ -204,8 +217,7 @@ func contextForQoS0(ctx context.Context, p *packet.Publish) context.Context {
 
 // publishQoS0 submits a QoS 0 message. Its publisher never resends it, so if it cannot be stored right now, it is
 // dropped and counted.
-func (c *conn) publishQoS0(p *packet.Publish) {
-	d := c.routeCache.find(p.Topic, c.router, c.client)
+func (c *conn) publishQoS0(d *destination, p *packet.Publish) {
 	switch err := c.submit(contextForQoS0(c.ctx, p), d, p, (*qos0Completion)(c.s), 0); {
 	case err == nil:
 	case isPermanent(err):
@@ -218,8 +230,7 @@ func (c *conn) publishQoS0(p *packet.Publish) {
 
 // publishReliable submits a QoS 1 or 2 message. Whatever happens to it, entry seq of the ack queue is settled, either
 // here or by a Completion.
-func (c *conn) publishReliable(p *packet.Publish, seq uint64) {
-	d := c.routeCache.find(p.Topic, c.router, c.client)
+func (c *conn) publishReliable(d *destination, p *packet.Publish, seq uint64) {
 	if c.hasOutdatedRejection() { // this one may be on the same topic
 		c.deferAck(d, seq, errAwaitsResend)
 		return

@@ -146,7 +146,7 @@ func (s *Server) rejectWill(client string, o session.Owner, w *session.Will, rej
 	reason := "its will: " + reasonText(rejectErr)
 	s.problems.add(problem.Problem{Kind: problem.MessagesRejected, Client: client, User: o.User, Topic: displayName(w.Message.Topic), Reason: reason, Denied: errors.Is(rejectErr, errDenied)})
 	if mayBeAdmitted(&w.Message, rejectErr) && s.reserveKept(o.Principal(), client, &w.Message) == nil {
-		opts := s.config.Routes.Router().keptOptions(&w.Message, client, o, reason)
+		opts := s.router().keptOptions(&w.Message, client, o, reason)
 		_ = s.config.Appender.AppendFrom(noWait, ingest.Sender{}, KeptPartition, new(record.Mapper).ToRecord(&w.Message, &opts, time.Now()), nil, 0)
 	}
 }

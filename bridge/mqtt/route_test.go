@@ -3,7 +3,6 @@ package mqtt
 import (
 	"fmt"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -88,34 +87,6 @@ func TestPartitionsOfRoute(t *testing.T) {
 		got := cache.find(topic, router, "me").partition.Partition
 		if want := metadata.PartitionFor(topic, 4); got != want {
 			t.Errorf("%s goes to partition %d, want %d", topic, got, want)
-		}
-	}
-}
-
-// When the routes change while a client is connected, its topics keep their partitions, even topics that are
-// no longer cached. A new connection uses the new partitions.
-func TestConnectionKeepsPartitions(t *testing.T) {
-	var current atomic.Pointer[Router]
-	use := func(stream string) {
-		router := newTestRouter(t, []record.Route{{Filter: "#", Stream: stream}})
-		current.Store(router)
-	}
-	use("before")
-	g := start(t, func(c *setup) { c.Routes = changingRoutes(current.Load) })
-	before := g.connect(packet.V5, "before")
-	use("after")
-	after := g.connect(packet.V5, "after")
-	const topics = 2 * maxDestinations
-	for i := range 2 * topics {
-		before.publish(fmt.Sprintf("before/%d", i%topics), 0, 0)
-		after.publish(fmt.Sprintf("after/%d", i%topics), 0, 0)
-	}
-	g.store.await(4 * topics)
-	g.store.mu.Lock()
-	defer g.store.mu.Unlock()
-	for _, w := range g.store.pending {
-		if want, _, _ := strings.Cut(string(w.record.Key), "/"); w.partition.Stream != want {
-			t.Errorf("%s went to %s, want stream %s", w.record.Key, w.partition, want)
 		}
 	}
 }
@@ -229,9 +200,3 @@ func TestSubscriptionReadsFewPartitions(t *testing.T) {
 		}
 	}
 }
-
-// changingRoutes returns the current router.
-type changingRoutes func() *Router
-
-func (r changingRoutes) Router() *Router                { return r() }
-func (changingRoutes) Routable() []metadata.PartitionID { return nil }

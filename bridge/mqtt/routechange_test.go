@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"sync"
@@ -49,6 +50,14 @@ func startRerouted(t *testing.T, change ...func(*setup)) *reroutedGateway {
 
 // route sends all topics to a stream, which it creates if necessary.
 func (g *reroutedGateway) route(stream, key string) {
+	g.setRoute(stream, key)
+	if g.gateway != nil {
+		g.Reroute(g.t.Context())
+	}
+}
+
+// setRoute is like route, but does not tell the server.
+func (g *reroutedGateway) setRoute(stream, key string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.router = newTestRouter(g.t, []record.Route{{Filter: "#", Stream: stream, Key: key, Acks: metadata.AcksAll}})
@@ -233,6 +242,7 @@ func TestUnrelatedRecordsAreNotMissedLive(t *testing.T) {
 			g.routable = g.router.Partitions("#")
 			related := g.router.Partitions("valve/1")[0]
 			g.mu.Unlock()
+			g.Reroute(t.Context())
 			c, _ := g.resume(packet.V311, "valve")
 			c.sendSubscribe(1, filter)
 			c.collect(packet.TypeSuback)
@@ -244,6 +254,67 @@ func TestUnrelatedRecordsAreNotMissedLive(t *testing.T) {
 			got := []uint64{missedAfter(metadata.PartitionID{Stream: "a"}), missedAfter(related)}
 			if !slices.Equal(got, []uint64{0, 1}) {
 				t.Errorf("%s: missed %v records after a loss in the other stream and in its own, want 0 and 1", filter, got)
+			}
+		})
+	}
+}
+
+// A topic's first message in its new partition waits for the commit of the last one in the previous partition, and then
+// for the subscribers. Other topics don't wait.
+func TestMovedTopicStaysInOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := &reroutedGateway{t: t}
+		g.route("a", "")
+		committed := make(chan struct{})
+		g.gateway = start(t, inMemory, func(c *setup) {
+			c.Routes = g
+			c.AwaitResults = func(context.Context, metadata.PartitionID) { <-committed }
+		})
+		subscriber := g.connect(packet.V311, "subscriber")
+		subscriber.subscribe("valve/1", 1)
+		mover, other := g.connect(packet.V311, "mover"), g.connect(packet.V311, "other")
+		mover.publish("valve/1", 1, 1, func(p *packet.Publish) { p.Payload = []byte("before") })
+		g.store.await(1)
+
+		g.router = newTestRouter(t, []record.Route{{Filter: "valve/#", Stream: "b", Acks: metadata.AcksAll}, {Filter: "#", Stream: "a", Acks: metadata.AcksAll}})
+		g.routable = g.router.Partitions("#")
+		go g.Reroute(t.Context())
+		synctest.Wait()
+		mover.publish("valve/1", 1, 2, func(p *packet.Publish) { p.Payload = []byte("after") })
+		other.publish("pump/1", 1, 1)
+		time.Sleep(time.Second)
+		if n := len(g.store.pending); n != 2 {
+			t.Fatalf("%d records were appended, want the one from before and the other topic's", n)
+		}
+		g.store.commit(2)
+		close(committed)
+		g.store.await(2)
+		g.store.commit(1)
+		for _, want := range []string{"before", "after"} {
+			if got := subscriber.expectDelivery(); string(got.Payload) != want {
+				t.Errorf("got %s, want %s", got.Payload, want)
+			}
+		}
+		if n := g.store.log(g.router.PartitionOf("valve/1")).HighWatermark(); n != 1 {
+			t.Errorf("the new stream has %d records, want 1", n)
+		}
+	})
+}
+
+// Another gateway may use a route, or a new stream, long before this one does.
+func TestSubscriberFollowsRouteOfAnotherGateway(t *testing.T) {
+	for _, filter := range []string{"valve/1", "$share/g/valve/1"} {
+		synctest.Test(t, func(t *testing.T) {
+			g := startRerouted(t)
+			c := g.connect(packet.V311, "valve")
+			c.subscribe(filter, 1)
+			g.route("b", "")
+			moved := g.router.PartitionOf("valve/1")
+			g.route("a", "")
+			message := packet.Publish{Topic: []byte("valve/1"), Payload: []byte("open"), QoS: 1, Retain: true}
+			g.store.log(moved).append(*new(record.Mapper).ToRecord(&message, &record.Options{Key: message.Topic, Topic: "valve/1"}, time.Now()))
+			if diff := cmp.Diff([]string{"valve/1 open"}, c.messages()); diff != "" {
+				t.Errorf("%s: messages (-want +got):\n%s", filter, diff)
 			}
 		})
 	}

@@ -55,6 +55,9 @@ type Server struct {
 	acls    atomic.Pointer[map[string]auth.Access] // replaces Config.ListenerAccess; nil before Reload
 	reloads atomic.Uint64
 
+	routing   atomic.Pointer[routing]
+	rerouteMu sync.Mutex // held by Reroute
+
 	connectTurns, shortTurns, bulkTurns *turnQueue // see conn.queueTurn
 	subscribeTurns, closeTurns          *turnQueue
 	active                              atomic.Int32 // connections that have a turn or are waiting for one
@@ -77,6 +80,9 @@ func New(config Config) *Server {
 	config.Metrics = cmp.Or(config.Metrics, metrics.NewSet())
 	if config.Hurry == nil {
 		config.Hurry = func() {}
+	}
+	if config.AwaitResults == nil {
+		config.AwaitResults = func(context.Context, metadata.PartitionID) {}
 	}
 	limits := config.Limits.withDefaults()
 	log := cmp.Or(config.Logger, slog.Default())
@@ -123,8 +129,10 @@ func New(config Config) *Server {
 	s.registry, _ = s.sessions.(session.Registry)
 	s.recovery = newRecovery(s, s.sessions, s.limiter)
 	s.sysTopics = newSysTopics(s)
+	s.routing.Store(&routing{router: config.Routes.Router()})
 	routed := func(filter string) []metadata.PartitionID { return config.Routes.Router().selected(filter) }
-	s.fanout = fanout.New(fanout.Config{Logs: config.Logs, Routed: routed, Retained: s.retained(), Site: config.Shares, Seconds: s.sessions.Seconds, Memory: (*fanoutMemory)(s.memory),
+	s.fanout = fanout.New(fanout.Config{Logs: config.Logs, Routed: routed, Routable: config.Routes.Routable, Retained: s.retained(), Site: config.Shares,
+		Seconds: s.sessions.Seconds, Memory: (*fanoutMemory)(s.memory),
 		Report: s.problems.ReportShortage, Lists: &s.memory.queues, Missed: s.count.deliveryMissed, QueueQoS0: config.QueueQoS0, IsOwn: config.IsOwn, Interest: config.Interest, Logger: log})
 	return s
 }

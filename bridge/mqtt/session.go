@@ -123,7 +123,7 @@ func (c *conn) restoreState(s *session.State) error {
 	c.deliveries.unsent = s.Unacked
 	c.mu.Unlock()
 	for _, sub := range s.Subscriptions {
-		if err := c.reader.Restore(sub, c.partitions(sub.Filter)); err != nil {
+		if err := c.reader.Restore(sub, c.s.partitions(topicFilter(sub.Filter))); err != nil {
 			return err
 		}
 		if s.Unsaved {
@@ -341,7 +341,7 @@ func (s *Server) LivePositions() map[metadata.PartitionID]int64 { return s.fanou
 
 // PublishWill implements session.Publish.
 func (s *Server) PublishWill(ctx context.Context, client string, o session.Owner, w *session.Will, done func(error)) {
-	router := s.config.Routes.Router()
+	router := s.router()
 	d := new(router.resolve(string(w.Message.Topic), client))
 	err := d.rejection()
 	if s.isRemoved(o) {

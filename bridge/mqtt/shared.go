@@ -101,20 +101,10 @@ func (d *deliveries) returnShared() {
 // topicFilter returns a subscription's filter without its $share/GROUP prefix.
 func topicFilter(filter string) string { return cmp.Or(fanout.SharedFilter(filter), filter) }
 
-// partitions returns the partitions that a subscription reads.
-func (c *conn) partitions(filter string) []metadata.PartitionID {
-	persistent := c.expiry != 0 || c.restoring != nil
-	if persistent || fanout.SharedFilter(filter) != "" {
-		return c.s.partitionsForAnyRoute(c.router, topicFilter(filter))
-	}
-	return c.router.Partitions(filter)
-}
-
-// partitionsForAnyRoute returns the partitions for a subscription that may outlive the current routes, starting
-// with those that router selects. It needs a position in every partition that its topics could move to, because
-// nothing else tells reliably which records there are older than the subscription.
-func (s *Server) partitionsForAnyRoute(router *Router, filter string) []metadata.PartitionID {
-	routed := router.Partitions(filter)
+// partitions returns the partitions that a subscription reads, starting with those that the routes select. It needs
+// a position in every partition that its topics could move to; see "Route changes" in package fanout.
+func (s *Server) partitions(filter string) []metadata.PartitionID {
+	routed := s.router().Partitions(filter)
 	if filter[0] == '$' {
 		return routed
 	}

@@ -106,10 +106,8 @@ func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
 	if c.reader.Count() >= c.s.limits.Subscriptions && !c.reader.Has(filter) {
 		return packet.QuotaExceeded
 	}
-	partitions := c.partitions(filter)
-	if c.expiry != 0 {
-		c.reader.Extend(partitions)
-	}
+	partitions := c.s.partitions(topicFilter(filter))
+	c.s.extendSubscriptions()
 	switch err := c.reader.Subscribe(s, partitions); {
 	case errors.Is(err, packet.ErrNoMemory): // already reported
 		return packet.QuotaExceeded

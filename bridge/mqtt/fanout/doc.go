@@ -29,10 +29,12 @@
 // # Route changes
 //
 // A route change moves a topic to a partition that may still hold messages from an earlier route. Clocks can't
-// tell whether those predate a subscription. So the caller lets persistent sessions and shared subscriptions
-// read all partitions, not only those that the routes select ([Config.Routed]). A partition in which they have
-// no position is then newer than they are, and is read from its start. The cost is that they read past the
-// records of unrelated streams.
+// tell whether those predate a subscription, and another gateway may apply the change before this one has heard
+// of it. So the caller lets every subscription read all partitions ([Config.Routable]), not only those that the
+// routes select ([Config.Routed]). A partition in which it has no position is then newer than it is, and is read
+// from its start; see [Fanout.Extend]. The cost is that the tails read past the records of unrelated streams.
+//
+// There is no order between partitions. Publishers keep a moving topic in order with [Fanout.AwaitDelivered].
 //
 // # QoS 0
 //

@@ -116,6 +116,9 @@ type Config struct {
 	// Routed returns the partitions that the current routes select for a filter. If it is nil, they select all.
 	Routed func(filter string) []metadata.PartitionID
 
+	// Routable returns the partitions that every subscription reads, in a stable order; see [Fanout.Extend]. It may be nil.
+	Routable func() []metadata.PartitionID
+
 	// QueueQoS0 makes a session that was offline receive the QoS 0 deliveries that it missed, which MQTT
 	// leaves optional (section 4.1), and makes all subscribers receive those that an outage has delayed. Leaving it
 	// off prevents a device from acting on a stale command that was sent at QoS 0.
@@ -142,6 +145,9 @@ type Fanout struct {
 	finds      chan struct{} // semaphore that limits concurrent calls of Find
 	limiter    *loglimit.Logger
 	abandoned  chan struct{} // closed by StopWaiting
+
+	extendMu sync.Mutex             // held by Extend; acquired before mu
+	routable []metadata.PartitionID // as of the last Extend; written with both extendMu and mu held
 
 	mu         sync.RWMutex
 	tree       tree

@@ -47,6 +47,7 @@ type subscription struct {
 	member      string // its member name in share; see Reader.memberName
 
 	starts map[metadata.PartitionID]int64 // earlier records do not match; see RestoreStarts
+	since  int64                          // when it was made, like unavailablePartition.from; fromStart if it was restored
 
 	wantsRetained bool // redeliver the retained messages of unavailable partitions once they can be read
 }
@@ -227,36 +228,6 @@ func (r *Reader) Subscribe(s packet.Subscription, partitions []metadata.Partitio
 	return nil
 }
 
-// Extend makes the subscriptions of a persistent session read those of the partitions that are newer than they
-// are, from the start. Call it before Subscribe, which would otherwise give the session a position at their end.
-func (r *Reader) Extend(partitions []metadata.PartitionID) {
-	var added []metadata.PartitionID
-	positions := r.Positions()
-	for _, id := range partitions {
-		if _, known := positions[id]; !known {
-			added = append(added, id)
-		}
-	}
-	if len(positions) == 0 || len(added) == 0 {
-		return
-	}
-	added, logs := r.f.findLogs(added)
-	r.f.mu.Lock()
-	defer r.f.mu.Unlock()
-	for i, id := range added {
-		for _, sub := range r.subscriptions {
-			switch {
-			case sub.Filter[0] == '$': // a shared subscription has its own positions, and $SYS has none
-			case logs[i] != nil:
-				r.begin(sub.join(id, logs[i], logs[i].StartOffset()), nil, false)
-			default:
-				sub.unavailable = append(sub.unavailable, unavailablePartition{id: id, from: -1})
-				r.f.startPolling(sub)
-			}
-		}
-	}
-}
-
 // prepare creates a subscription, which receives no messages until it is passed to insert. The tails of its
 // partitions are running when prepare returns.
 func (r *Reader) prepare(s packet.Subscription, partitions []metadata.PartitionID) (*subscription, error) {
@@ -266,7 +237,7 @@ func (r *Reader) prepare(s packet.Subscription, partitions []metadata.PartitionI
 	if !r.memory.Reserve(subscriptionSize(s.Filter)) {
 		return nil, packet.ErrNoMemory
 	}
-	sub := &subscription{Subscription: s, reader: r}
+	sub := &subscription{Subscription: s, reader: r, since: sinceNow()}
 	if len(partitions) > 0 {
 		sub.scopes = make([]scope, 0, len(partitions))
 	}
@@ -334,6 +305,10 @@ func (r *Reader) insert(sub *subscription) {
 	for i := range sub.scopes {
 		r.begin(&sub.scopes[i], old, r.saved == nil)
 	}
+	if r.saved != nil {
+		sub.since = fromStart
+	}
+	sub.extend(false) // a stream may have been added since prepare
 	r.f.startPolling(sub)
 	r.f.tree.insert(sub)
 	r.f.c.Interest.Add(sub.Filter)
@@ -341,6 +316,7 @@ func (r *Reader) insert(sub *subscription) {
 	r.shapes.add(sub.Filter, 1)
 	if old != nil {
 		sub.starts = old.starts
+		sub.since = old.since
 		r.remove(old)
 	}
 }

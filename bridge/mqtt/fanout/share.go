@@ -258,6 +258,7 @@ func (r *Reader) joinShare(sub packet.Subscription, partitions []metadata.Partit
 		}
 	}
 	s.positionsMu.Unlock()
+	s.extend() // a stream may have been added since the caller listed the partitions
 	member := &subscription{Subscription: sub, reader: r, share: s, member: r.memberName(s.filter)}
 	old := r.find(sub.Filter)
 	r.subscriptions = append(r.subscriptions, member)

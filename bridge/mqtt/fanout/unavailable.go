@@ -27,7 +27,12 @@ type unavailablePartition struct {
 	from int64
 	// reconnectedAt is the value for partitionReader.reconnectedAt. It is either 0 or a time, encoded as in from.
 	reconnectedAt int64
+	// isNewer is set if the partition was created after the subscription, and so has no retained messages for it.
+	isNewer bool
 }
+
+// fromStart is the unavailablePartition.from value that selects all records.
+const fromStart = -1
 
 // sinceNow returns the unavailablePartition.from value that selects records published from now on.
 func sinceNow() int64 { return min(-1, -time.Now().Unix()) }
@@ -96,7 +101,7 @@ func (r *Reader) firstOffsets(filter string, ids []metadata.PartitionID, logs []
 		switch {
 		case isSaved:
 		case len(saved) > 0:
-			from = -1
+			from = fromStart
 		case logs[i] == nil:
 			from = sinceNow()
 		default:
@@ -120,7 +125,7 @@ func firstOffset(log Log, from int64) (int64, error) {
 	switch {
 	case from >= 0:
 		return from, nil
-	case from == -1:
+	case from == fromStart:
 		return log.StartOffset(), nil
 	}
 	// Without the index, which would find the one old record whose clock was ahead, and deliver everything since.
@@ -216,7 +221,7 @@ func (f *Fanout) pollUnavailable() {
 			delete(starts, a)
 			continue
 		}
-		starts[a] = unavailablePartition{a.id, from, reconnectedAt}
+		starts[a] = unavailablePartition{id: a.id, from: from, reconnectedAt: reconnectedAt}
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -227,7 +232,7 @@ func (f *Fanout) pollUnavailable() {
 				s := sub.join(a.id, logs[a.id], start.from)
 				s.reconnectedAt = max(s.reconnectedAt, start.reconnectedAt)
 				sub.reader.begin(s, nil, false)
-				if sub.wantsRetained {
+				if sub.wantsRetained && !a.isNewer {
 					sub.deliverWhenVerified(s.partition)
 				}
 			}

@@ -26,8 +26,8 @@
 // # Ordering
 //
 // If two messages on a topic are in the same partition, the one with the higher offset is newer. If their key
-// is not the topic, they may be in different partitions, and then the one with the later timestamp
-// is newer. A command from the upstream is in a different stream altogether, but its [record.Barrier]
+// is not the topic, or their route has changed, they may be in different partitions, and then the one with the later
+// timestamp is newer. A command from the upstream is in a different stream altogether, but its [record.Barrier]
 // establishes the order without relying on a clock.
 //
 // A leader may lose contact with the site in the middle of a table update, and another gateway may take over.

@@ -63,8 +63,8 @@ type Config struct {
 	// Only Run uses these.
 	Store *segstore.Store                 // the logs on this gateway
 	Leads func(metadata.PartitionID) bool // reports whether this gateway leads a partition; nil if it leads all
-	// IsSplit reports whether a topic's messages may be spread over several streams. It is nil if they never
-	// are.
+	// IsSplit reports whether a topic's messages may be spread over several partitions. It is nil if they
+	// never are.
 	IsSplit func(topic string) bool
 
 	Report  func(quota.Shortage) // if nil, shortages are only counted
