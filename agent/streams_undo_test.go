@@ -16,6 +16,7 @@ import (
 	"cistern/agent/check"
 	"cistern/agent/config"
 	"cistern/bridge/status"
+	"cistern/bridge/mqtt/session"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -128,7 +129,7 @@ func (g *editedGateway) queueForOfflineDevice() {
 	device := dialMQTT(g.awaitMQTT(g.t), "", "device", false)
 	device.subscribe("plant/a")
 	await.NoError(g.t, device.leave())
-	await.True(g.t, func() bool { offline, _ := g.servers.SessionStore().Count(); return offline == 1 }, "the device to be offline")
+	await.True(g.t, func() bool { return len(session.OfflineStates(g.sessions)) == 1 }, "the device to be offline")
 	sensor := dialMQTT(g.awaitMQTT(g.t), "", "sensor", true)
 	sensor.publish("plant/other", []byte("0"), false)
 	sensor.publish("plant/a", []byte("1"), false)
@@ -168,6 +169,28 @@ func TestSideEffects(t *testing.T) {
 		}
 		g.end()
 	}
+}
+
+// Only a queued message can be reordered.
+func TestNoSideEffectWithoutQueue(t *testing.T) {
+	t.Parallel()
+	g := newEditedGateway(t, typoStream+typoRoute)
+	wantNone := func(state string) {
+		t.Helper()
+		if effects, err := check.SideEffects(g.parse(typoStream)); len(effects) > 0 || err != nil {
+			t.Errorf("%s: got %q, %v; want no side effect", state, effects, err)
+		}
+	}
+	device := dialMQTT(g.awaitMQTT(t), "", "device", false)
+	device.subscribe("plant/a")
+	sensor := dialMQTT(g.awaitMQTT(t), "", "sensor", true)
+	sensor.publish("plant/b", []byte("0"), false)
+	wantNone("connected")
+	await.NoError(t, device.leave())
+	await.True(t, func() bool { return len(session.OfflineStates(g.sessions)) == 1 }, "the device to be offline")
+	sensor.publish("plant/b", []byte("1"), false)
+	await.NoError(t, sensor.leave())
+	wantNone("offline, with messages on other topics")
 }
 
 func TestCheckNewTopics(t *testing.T) {

@@ -80,16 +80,27 @@ func sideEffects(store *segstore.Store, existing []metadata.StreamConfig, sessio
 				"To send only new messages, route them to another stream.", was.Name))
 		}
 	}
-	changed := changedRoutes(store, next)
-	affected := session.CountSubscribers(sessions, func(s packet.Subscription) bool {
-		filter := cmp.Or(fanout.SharedFilter(s.Filter), s.Filter)
-		return slices.ContainsFunc(changed, func(r savedRoute) bool { return packet.Overlap(r.Filter, filter) })
-	})
-	if affected > 0 {
+	if affected := countQueues(store, existing, movedSessions(store, sessions, next)); affected > 0 {
 		effects = append(effects, fmt.Sprintf("the new routes could reorder the messages that are queued for offline devices (%s). "+
 			"To avoid that, change routes while those devices are connected.", human.Plural(affected, "persistent session")))
 	}
 	return effects
+}
+
+// movedSessions returns the offline sessions, each with only those subscriptions that queue messages whose route next may change.
+func movedSessions(store *segstore.Store, sessions *table.Table, next *config.Config) (moved []*session.State) {
+	changed := changedRoutes(store, next)
+	for _, state := range session.OfflineStates(sessions) {
+		state.Subscriptions = slices.DeleteFunc(state.Subscriptions, func(s packet.Subscription) bool {
+			filter := cmp.Or(fanout.SharedFilter(s.Filter), s.Filter)
+			queues := s.Options.QoS() > 0 || next.MQTT.QueueQoS0
+			return !queues || !slices.ContainsFunc(changed, func(r savedRoute) bool { return packet.Overlap(r.Filter, filter) })
+		})
+		if len(state.Subscriptions) > 0 {
+			moved = append(moved, state)
+		}
+	}
+	return moved
 }
 
 // mayHaveLocalRecords reports whether a stream is not drained, and may have records.
@@ -134,7 +145,7 @@ func savedRoutesOf(c *config.Config) (all []savedRoute) {
 	return all
 }
 
-// SaveRoutes saves a starting gateway's routes for [SideEffects]. If there are too many, all of them will count as changed.
+// SaveRoutes saves a gateway's routes for [SideEffects]. If there are too many, all of them will count as changed.
 func SaveRoutes(c *config.Config, store *segstore.Store) error {
 	value, err := msgpack.Marshal(savedRoutesOf(c))
 	if len(value) > segstore.MaxStateValue {

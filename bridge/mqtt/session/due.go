@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"cistern/bridge/mqtt/packet"
 	"cistern/segstore/table"
 )
 
@@ -74,19 +73,19 @@ func (d *Durable) Stored(ctx context.Context) (iter.Seq[Stored], error) {
 	}, nil
 }
 
-// CountSubscribers returns the number of sessions in a Durable's table that have a subscription for which matches
-// returns true. It needs no running gateway.
-func CountSubscribers(t *table.Table, matches func(packet.Subscription) bool) (n int) {
+// OfflineStates returns the sessions in a Durable's table whose clients have disconnected. It needs no running gateway, and
+// so leaves out the clients of a gateway that has just failed.
+func OfflineStates(t *table.Table) (all []*State) {
 	for _, value := range t.Range("") {
 		e, ok := decodeEntry(value)
-		if !ok || e.Expiry == 0 {
+		if !ok || e.Expiry == 0 || e.Connected {
 			continue
 		}
-		if state := decodeState(e.State); state != nil && slices.ContainsFunc(state.Subscriptions, matches) {
-			n++
+		if state := decodeState(e.State); state != nil {
+			all = append(all, state)
 		}
 	}
-	return n
+	return all
 }
 
 // StoredFor implements Lister.
