@@ -16,6 +16,7 @@ import (
 	"cistern/agent/admin/audit"
 	"cistern/agent/admin/bundle"
 	"cistern/agent/bridges"
+	"cistern/agent/check"
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/datadir"
@@ -131,7 +132,7 @@ func New(c config.Config, version string, log *slog.Logger) *Agent {
 }
 
 // applyLive passes the live options of c to the parts that use them. It is the only way in which the config of a running
-// gateway changes. Errors come from the journal.
+// gateway changes. Errors come from the journal, or from the limits on streams.
 func (a *Agent) applyLive(ctx context.Context, c *config.Config) error {
 	a.live.Store(c)
 	if level := a.process.LogLevel; level != nil {
@@ -139,7 +140,23 @@ func (a *Agent) applyLive(ctx context.Context, c *config.Config) error {
 	}
 	a.servers.Reload(c)
 	a.upstream.SetLimits(&c.Uplink)
-	return a.site.ReloadStreams(ctx)
+	if err := a.reloadStreams(ctx, c); err != nil {
+		return err
+	}
+	a.servers.Reroute(ctx)
+	return check.SaveRoutes(c, a.store)
+}
+
+// reloadStreams creates the new streams of c, and applies the live options of the others.
+func (a *Agent) reloadStreams(ctx context.Context, c *config.Config) error {
+	before := a.site.Image()
+	err := a.site.ReloadStreams(ctx)
+	for _, s := range c.Streams { // even after an error, since the next reload won't find these streams new
+		if before.Streams[s.Name] == nil {
+			err = errors.Join(err, a.upstream.AddStream(s.Name))
+		}
+	}
+	return err
 }
 
 // uplinkName returns the uplink's addresses for the log.

@@ -415,7 +415,7 @@ func TestBridgeReportsMissingPosition(t *testing.T) {
 	run(t, a)
 	a.awaitMQTT(t)
 	conf := newAgent(t, bridgeConfig(porttest.Reserve(t), "topics = ['#']")).config
-	waiting, err := bridges.New(bridges.Config{File: &conf, Credentials: &a.credentials, Uplink: a.upstream, Site: a.site,
+	waiting, err := bridges.New(bridges.Config{File: &conf, Live: a.live.Load, Credentials: &a.credentials, Uplink: a.upstream, Site: a.site,
 		Table: a.sessions, Logs: a.site.Logs, Routes: offlineRoutes{a.routes}, Records: a.ingest, Logger: a.log})
 	await.NoError(t, err)
 	var running sync.WaitGroup

@@ -72,7 +72,7 @@ func (a *Agent) connect() {
 	a.time.Follow(a.upstream, a.reporter.Reports)
 	a.store.UseTime(a.time.TrustedTime)
 	a.site.OnChange(a.upstream.Cursors.UpdateReleased)
-	a.site.OnChange(a.servers.ReconnectDevices)
+	a.site.OnChange(a.servers.FollowSite)
 	a.rollouts.Watch(a.reporter)
 }
 
@@ -151,7 +151,7 @@ func (a *Agent) openStreams() error {
 	a.ingest = ingest.New(c)
 	a.tables = &streams.Tables{Store: a.store, Site: a.site, Records: a.ingest, Logger: a.log}
 	a.sessions = a.tables.Open(streams.SessionsTable(a.store))
-	a.routes = streams.NewRoutes(&a.config, a.site, a.clock)
+	a.routes = streams.NewRoutes(a.live.Load, a.site, a.clock)
 	a.retained = streams.OpenRetained(&a.config, a.tables, a.routes, a.problems, a.metrics)
 	return check.SaveRoutes(&a.config, a.store)
 }
@@ -181,6 +181,7 @@ func (a *Agent) openAccess() (err error) {
 func (a *Agent) openUplink() (err error) {
 	a.upstream, err = uplink.Open(uplink.Config{
 		File:        &a.config,
+		Live:        a.live.Load,
 		InstanceID:  a.instanceID,
 		Credentials: &a.credentials,
 		Logger:      a.log,
@@ -199,6 +200,7 @@ func (a *Agent) openUplink() (err error) {
 func (a *Agent) openBridges() (err error) {
 	a.bridges, err = bridges.New(bridges.Config{
 		File:        &a.config,
+		Live:        a.live.Load,
 		Credentials: &a.credentials,
 		ACL:         a.access.ACL(),
 		Uplink:      a.upstream,
@@ -253,7 +255,7 @@ func (a *Agent) openDownlink() error {
 	}
 	c := downlink.Config{
 		Site:          a.config.Gateway.Site,
-		Allows:        a.config.Downlink.Allows,
+		Allows:        func(topic string) bool { return a.live.Load().Downlink.Allows(topic) },
 		Source:        source,
 		Shared:        a.config.Downlink.IsShared(),
 		MayRead:       a.upstream.MayReadCommands,
@@ -382,7 +384,7 @@ func (a *Agent) handleRequests() {
 	a.upstream.HandleRequests(s)
 	a.rollouts.HandleRequests(s)
 	a.reporter.HandleRequests(s)
-	check.HandleRequests(s, &a.config, a.store)
+	check.HandleRequests(s, a.live.Load, a.store)
 	api.GetClock.Handle(s, a.time.Read)
 	api.ForgetDevice.Handle(s, a.servers.ForgetDevice)
 	api.GetBackup.Handle(s, a.backup)

@@ -14,7 +14,6 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
-	"cistern/agent/streams"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
@@ -82,13 +81,8 @@ func TestExactSubscriberGetsRecordsOfKafkaClients(t *testing.T) {
 	producer := clientFor(t, gateways[0], kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	for i, g := range gateways {
 		address := g.awaitMQTT(t)
-		await.True(t, func() bool { return streams.HasKafkaListener(g.site.Image()) }, "the Kafka listener to be known")
-		var subscriber *rawClient
-		await.True(t, func() bool { // the gateway may just be reconnecting its clients
-			subscriber = dialMQTT(address, "", fmt.Sprint("press", i), true)
-			subscriber.subscribe("press/set")
-			return subscriber.err == nil
-		}, "a subscription")
+		subscriber := dialMQTT(address, "", fmt.Sprint("press", i), true)
+		subscriber.subscribe("press/set")
 		for _, r := range []kgo.Record{{Topic: "other"}, {Topic: "mqtt"}, {Topic: "mqtt", Partition: 1}, {Topic: "mqtt", Partition: 2}, {Topic: "mqtt", Partition: 3}} {
 			r.Key, r.Value = []byte("press/set"), fmt.Append(nil, r.Topic, r.Partition)
 			await.NoError(t, producer.ProduceSync(await.Context(t), &r).FirstErr())

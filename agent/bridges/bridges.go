@@ -45,6 +45,7 @@ const window = 1024
 // Config holds what the bridges need from their gateway.
 type Config struct {
 	File        *config.Config
+	Live        func() *config.Config // File with the current routes and streams
 	Credentials *certs.CredentialSet
 	ACL         auth.Access // in which a bridge is the user with its name; may be nil
 	Uplink      Uplink
@@ -85,8 +86,9 @@ type Retained interface {
 	Topics() []string
 }
 
-// Subscribers receive the inbound messages that a full disk rejects. [mqtt.Server] implements it.
-type Subscribers interface {
+// Server routes the inbound messages, and delivers those that a full disk rejects. [mqtt.Server] implements it.
+type Server interface {
+	source.Router
 	PublishUnstored(metadata.PartitionID, *batch.Record)
 }
 
@@ -142,10 +144,10 @@ func New(c Config) (all Bridges, err error) {
 }
 
 // Run runs each bridge whenever it is assigned to this gateway, until ctx is canceled.
-func (bs Bridges) Run(ctx context.Context, subscribers Subscribers) error {
+func (bs Bridges) Run(ctx context.Context, server Server) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for _, b := range bs {
-		run := func(ctx context.Context) error { return b.run(ctx, subscribers) }
+		run := func(ctx context.Context) error { return b.run(ctx, server) }
 		group.Go(func() error { return b.cfg.Site.WhileAssigned(ctx, b.Name, run) })
 		group.Go(func() error { return b.standBy(ctx) })
 	}
@@ -154,7 +156,7 @@ func (bs Bridges) Run(ctx context.Context, subscribers Subscribers) error {
 }
 
 // run runs the bridge on this gateway until ctx is canceled.
-func (b *bridge) run(ctx context.Context, subscribers Subscribers) (err error) {
+func (b *bridge) run(ctx context.Context, server Server) (err error) {
 	var state sync.WaitGroup
 	defer state.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -163,8 +165,8 @@ func (b *bridge) run(ctx context.Context, subscribers Subscribers) (err error) {
 	defer b.running.Store(nil)
 
 	h := new(halves)
-	h.in = b.newSource()
-	h.in.SetUnstored(subscribers.PublishUnstored)
+	h.in = b.newSource(server)
+	h.in.SetUnstored(server.PublishUnstored)
 	h.in.SetRetained(func(topic string) (*record.Message, bool) {
 		m, _ := b.cfg.Retained.Get(topic) // after an error, the broker's value is stored
 		return m, h.out != nil && h.out.IsPending(m)
@@ -200,8 +202,8 @@ func (a appender) AppendFrom(ctx context.Context, from ingest.Sender, p metadata
 	return a.cfg.Records.AppendFrom(ctx, from, p, r, c, seq)
 }
 
-func (b *bridge) newSource() *source.Source {
-	s := source.New(b.Config, b.creds, b.cfg.Routes.Router(), appender{b.cfg}, b.log)
+func (b *bridge) newSource(router source.Router) *source.Source {
+	s := source.New(b.Config, b.creds, router, appender{b.cfg}, b.log)
 	if u := &b.cfg.File.Uplink; u.Upstream() == config.UpstreamMQTT {
 		s.SetUplink(source.Uplink{URL: u.MQTT.URL, Prefix: u.MQTT.Prefix, IsV311: b.cfg.Uplink.IsV311})
 	}
@@ -243,8 +245,9 @@ func (b *bridge) partitions() []metadata.PartitionID {
 
 // isUnrelated implements mqttsink.BridgeConfig.IsUnrelated. Kafka clients can write any topic to any stream.
 func (b *bridge) isUnrelated(stream string) bool {
+	live := b.cfg.Live()
 	for _, rule := range b.Topics.Outbound() {
-		for _, route := range b.cfg.File.MQTT.Routes {
+		for _, route := range live.MQTT.Routes {
 			if route.Stream == stream && packet.Overlap(route.Filter, rule.LocalFilter()) {
 				return false
 			}
@@ -253,8 +256,8 @@ func (b *bridge) isUnrelated(stream string) bool {
 			}
 		}
 	}
-	_, isDeclared := b.cfg.File.Stream(stream)
-	return isDeclared && b.cfg.File.Kafka.Address == ""
+	_, isDeclared := live.Stream(stream)
+	return isDeclared && live.Kafka.Address == ""
 }
 
 // retained returns the value for mqttsink.BridgeConfig.Retained.
@@ -285,7 +288,7 @@ func (b *bridge) isRetained(m *record.Message) bool {
 // FindLoop implements mqtt.Bridges. It does not matter which gateway runs a bridge.
 func (bs Bridges) FindLoop(ctx context.Context, address netip.Addr, notice, filter string) string {
 	for _, b := range bs {
-		if b.newSource().Loops(ctx, source.Bridge{Address: address, Notice: notice}, filter) {
+		if b.newSource(b.cfg.Routes.Router()).Loops(ctx, source.Bridge{Address: address, Notice: notice}, filter) {
 			return b.URL
 		}
 	}

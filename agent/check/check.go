@@ -106,8 +106,8 @@ func Upstream(ctx context.Context, c config.Config) (preflight.Report, error) {
 }
 
 // HandleRequests serves api.CheckUpstream for a running gateway, if it has an upstream.
-func HandleRequests(server api.Registry, c *config.Config, store *segstore.Store) {
-	if c.Uplink.Upstream() == config.UpstreamNone {
+func HandleRequests(server api.Registry, live func() *config.Config, store *segstore.Store) {
+	if live().Uplink.Upstream() == config.UpstreamNone {
 		return
 	}
 	var running sync.Mutex // the uplink may be slow and metered
@@ -116,7 +116,7 @@ func HandleRequests(server api.Registry, c *config.Config, store *segstore.Store
 			return preflight.Report{}, fault.Unavailable.Errorf("the gateway is already checking its upstream: try again in a minute")
 		}
 		defer running.Unlock()
-		return tryUpstream(ctx, c, store)
+		return tryUpstream(ctx, live(), store)
 	})
 }
 

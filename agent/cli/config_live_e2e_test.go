@@ -153,7 +153,8 @@ func TestRestartIsAnnounced(t *testing.T) {
 	g.write("acl", "topic readwrite plant/#")
 	set("mqtt.acl_file=acl", "")
 	set("stream.cistern.audit.retention=30d stream.mqtt.when_full=drop_oldest", "")
-	set("stream.alarms.retention=30d", `stream\[alarms\]`)
+	set("stream.alarms.retention=30d", "")
+	set("stream.alarms.codec=zstd", `stream\[alarms\].codec`)
 
 	// An edit of the local config takes effect with the next rollout. A password that the gateway follows is no such edit.
 	g.toml += "[uplink.proxy]\nurl = 'http://127.0.0.1:1'\nuser = 'u'\npassword_file = 'password'\n"

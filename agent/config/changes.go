@@ -65,6 +65,8 @@ func (c *Config) withAuditStream() *Config {
 func (c *Config) WithLive(next *Config) *Config {
 	live := c.withAuditStream()
 	live.MQTT.Listeners = slices.Clone(c.MQTT.Listeners)
+	live.MQTT.Routes = slices.Clone(next.MQTT.Routes)
+	live.takeStreams(next)
 	values := live.namedValues()
 	for key, value := range next.withAuditStream().namedValues() {
 		if own, exists := values[key]; exists && IsLive(key) && !IsAccessFile(key) {
@@ -74,6 +76,34 @@ func (c *Config) WithLive(next *Config) *Config {
 	live.Uplink.Schedule = next.Uplink.Schedule // derived from a live option
 	live.takeAccessFiles(next)
 	return live
+}
+
+// takeStreams adds the streams that only next declares to c, and removes those that it does not declare.
+func (c *Config) takeStreams(next *Config) {
+	c.Streams = slices.DeleteFunc(c.Streams, func(s metadata.StreamConfig) bool {
+		_, isDeclared := next.Stream(s.Name)
+		isInUse := metadata.IsDownlink(s.Name) && c.Downlink.Topic != "" // until the restart
+		return !isDeclared && !isInUse
+	})
+	for _, s := range next.Streams {
+		if _, isDeclared := c.Stream(s.Name); !isDeclared {
+			c.Streams = append(c.Streams, s)
+		}
+	}
+}
+
+// WithExisting returns a copy of c that also declares those streams of next that exist already, with the options that existing
+// returns. Such a stream was removed earlier, or a Kafka client has created it. It is in use with those options, so to
+// declare it with others is a change of them, which may need a restart.
+func (c *Config) WithExisting(next *Config, existing func(stream string) (metadata.StreamConfig, bool)) *Config {
+	out := c.withAuditStream()
+	for _, s := range next.Streams {
+		_, isDeclared := c.Stream(s.Name)
+		if was, exists := existing(s.Name); exists && !isDeclared {
+			out.Streams = append(out.Streams, was.Replacing(s))
+		}
+	}
+	return out
 }
 
 // IsAccessFile reports whether an option names an ACL or a CRL.
@@ -134,7 +164,7 @@ func (c *Config) Changes(next *Config) (keys []string) {
 	return slices.Compact(keys)
 }
 
-// NeedsRestart returns those Changes for which a gateway that was started with c must restart.
+// NeedsRestart returns those Changes for which a gateway that runs with c must restart.
 func (c *Config) NeedsRestart(next *Config) []string {
 	return slices.DeleteFunc(c.Changes(next), IsLive)
 }

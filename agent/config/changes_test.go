@@ -86,9 +86,15 @@ func TestWithLive(t *testing.T) {
 		await.NoError(t, err)
 		return &c
 	}
-	const before = "[[stream]]\nname = 'a'\n[[stream]]\nname = 'b'\n"
+	const before = "[[stream]]\nname = 'a'\n[[stream]]\nname = 'b'\n[[stream]]\nname = 'removed.codec'\n"
 	const live = `log.level = "debug"
 uplink = { linger = "9s", bytes_per_second = "1MiB", daily_bytes = "1GiB", schedule = ["02:00-05:00"] }
+[[mqtt.route]]
+filter = "new/#"
+stream = "new"
+[[stream]]
+name = "new"
+lane = "alarm"
 [[stream]]
 name = "cistern.audit"
 retention = "1d"
@@ -102,7 +108,7 @@ drop_undrained = true
 when_full = "drop_oldest"
 `
 	started := parse(before)
-	next := parse("mqtt.max_keep_alive = '1h'\n" + live + "codec = 'zstd'\n[[stream]]\nname = 'c'\n")
+	next := parse("mqtt.max_keep_alive = '1h'\n" + live + "codec = 'zstd'\n")
 	reloaded := started.WithLive(next)
 	if got := reloaded.Changes(parse(live)); len(got) > 0 || len(reloaded.Uplink.Schedule) != 1 {
 		t.Errorf("after the reload, %q are wrong, and the schedule is %v", got, reloaded.Uplink.Schedule)
@@ -110,10 +116,16 @@ when_full = "drop_oldest"
 	if got := started.Changes(parse(before)); len(got) > 0 {
 		t.Errorf("the reload has changed %q in the config from the start", got)
 	}
-	if got, want := strings.Join(started.NeedsRestart(next), " "), "mqtt.max_keep_alive stream[a].codec stream[c]"; got != want {
+	if got, want := strings.Join(started.NeedsRestart(next), " "), "mqtt.max_keep_alive stream[a].codec"; got != want {
 		t.Errorf("NeedsRestart: got %q, want %q", got, want)
 	}
-	if got := started.NeedsRestart(parse(before + "[[stream]]\nname = 'c.retention'\n")); len(got) != 1 {
-		t.Errorf("a stream that is named like a live option: got %q, want it to need a restart", got)
+
+	// Once a stream exists, its options are those that it is in use with, even after its declaration was removed.
+	otherLane := parse(strings.Replace(live, "alarm", "bulk", 1))
+	for state, running := range map[string]*Config{"declared": reloaded, "removed": reloaded.WithLive(started)} {
+		running = running.WithExisting(otherLane, reloaded.Stream)
+		if got, want := strings.Join(running.NeedsRestart(otherLane), " "), "stream[new].lane"; got != want {
+			t.Errorf("another lane for a stream that is %s: got %q, want %q", state, got, want)
+		}
 	}
 }

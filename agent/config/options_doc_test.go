@@ -174,8 +174,7 @@ func (o docOption) defaultText() string {
 }
 
 func (o docOption) scopeText() string {
-	inherited := map[Scope]string{SiteWide: "site-wide", Local: "local", PerGateway: "per gateway"}
-	return cmp.Or(o.scope, inherited[ScopeOf(o.table)])
+	return cmp.Or(o.scope, declaredScope(o.table), "site-wide")
 }
 
 func paragraphs(texts []string) (markdown string) {

@@ -2,7 +2,6 @@ package config
 
 import (
 	"maps"
-	"slices"
 	"strings"
 )
 
@@ -36,27 +35,33 @@ func cutScope(comment string) (allowed, scope string) {
 }
 
 // ScopeOf returns the scope of an option or a table, such as site.zone. Unknown ones are SiteWide.
-func ScopeOf(path string) Scope {
+func ScopeOf(path string) Scope { return scopes[declaredScope(path)] }
+
+// declaredScope returns the name of the scope that sample.toml gives an option or its nearest table, or "".
+func declaredScope(path string) string {
 	for path != "" {
 		table, key := split(path)
+		key = entryIndex.ReplaceAllString(key, "")
 		for _, k := range optionsIn(table) {
 			if k.key == key && k.scope != "" {
-				return scopes[k.scope]
+				return k.scope
 			}
 		}
 		path = table
 	}
-	return SiteWide
+	return ""
 }
 
-// IsLive reports whether an option changes without a restart. A stream's option may be written as stream[NAME].retention
-// or as stream.NAME.retention.
+// IsLive reports whether an option or a table changes without a restart. A stream's option may be written as
+// stream[NAME].retention or as stream.NAME.retention. stream[NAME] means that the stream is added or removed.
 func IsLive(path string) bool {
-	table, key := split(path)
-	if strings.HasPrefix(table, "stream") {
-		table = "stream[0]"
+	if strings.HasPrefix(path, "stream[") && strings.HasSuffix(path, "]") {
+		return true
 	}
-	return slices.ContainsFunc(optionsIn(table), func(d declaration) bool { return d.key == key && d.scope == liveScope })
+	if table, key := split(path); strings.HasPrefix(table, "stream") {
+		path = join("stream[0]", key)
+	}
+	return declaredScope(path) == liveScope
 }
 
 // PerGatewayOptions returns the options in the local config text whose scope is PerGateway or PerHost,

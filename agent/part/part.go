@@ -28,6 +28,7 @@ const (
 // The parts, in shutdown order.
 var (
 	Bridges       = ID{name: "bridges", stage: Servers, cancelEarly: true}
+	Routes        = ID{name: "routes", stage: Servers, cancelEarly: true}
 	MQTT          = ID{name: "mqtt", stage: Servers, cancelEarly: true}
 	VirtualIP     = ID{name: "virtual IP", stage: Servers}
 	Users         = ID{name: "users", stage: Servers}

@@ -8,6 +8,7 @@ import (
 	"cistern/agent/admin/audit"
 	"cistern/bridge/kafka/broker"
 	"cistern/bridge/kafka/group"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore/table"
 )
@@ -87,5 +88,6 @@ func (s *Servers) CreateStream(ctx context.Context, c metadata.StreamConfig, use
 	if _, err := s.Site.Submit(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}}); err != nil {
 		return err
 	}
+	chans.Wake(s.routesChanged)
 	return s.Upstream.AddStream(c.Name)
 }

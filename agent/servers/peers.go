@@ -6,11 +6,11 @@ import (
 	"time"
 
 	"cistern/agent/site"
-	"cistern/agent/streams"
 	"cistern/bridge/interest"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/relay"
 	"cistern/bridge/record"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/gossip/vip"
 )
@@ -74,15 +74,16 @@ func (p *peers) isAlive(gateway string) bool {
 	return ok && !m.Fenced
 }
 
-// ReconnectDevices disconnects all devices if a change of the site's metadata calls for it. After an evacuation they
-// have to move to other gateways. When the site gains its first Kafka listener, their subscriptions have to read all
-// partitions; see record.Route.HasKafkaProducers.
-func (s *Servers) ReconnectDevices(before, image *metadata.Image) {
+// FollowSite is called with each version of the site's metadata. After an evacuation, it disconnects all devices, which
+// have to move to other gateways.
+func (s *Servers) FollowSite(before, image *metadata.Image) {
+	if image != before { // it may have new streams
+		chans.Wake(s.routesChanged)
+	}
 	was, known := before.Member(s.config.Gateway.Name)
 	now, _ := image.Member(s.config.Gateway.Name)
 	isEvacuated := known && !was.Evacuated && now.Evacuated
-	gainsKafka := s.config.Kafka.Address == "" && !streams.HasKafkaListener(before) && streams.HasKafkaListener(image)
-	if server := s.MQTT(); server != nil && (isEvacuated || gainsKafka) {
+	if server := s.MQTT(); server != nil && isEvacuated {
 		server.DisconnectClients()
 	}
 }

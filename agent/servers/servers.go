@@ -28,6 +28,7 @@ import (
 	"cistern/bridge/mqtt/relay"
 	"cistern/bridge/mqtt/roster"
 	"cistern/bridge/mqtt/session"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/quota"
 	"cistern/segstore"
 	"cistern/segstore/ingest"
@@ -73,6 +74,8 @@ type Servers struct {
 	groups        *group.Coordinator
 	peers         *peers // nil on a standalone gateway
 
+	routesChanged chan struct{} // wakes followRoutes
+
 	reloadMu sync.Mutex     // held by Listen and Reload
 	live     *config.Config // that of the last Reload, or nil
 
@@ -84,7 +87,7 @@ type Servers struct {
 
 // New opens the servers' tables. version is that of the binary.
 func New(c *config.Config, version string, parts Parts) *Servers {
-	s := &Servers{Parts: parts, config: c}
+	s := &Servers{Parts: parts, config: c, routesChanged: make(chan struct{}, 1)}
 	s.mqttConfig = s.newMQTTConfig(version)
 	s.sessionConfig = s.newSessionConfig()
 	kafka := s.newKafkaConfig()
@@ -168,6 +171,25 @@ func (s *Servers) ServeMQTT(start part.StartFunc) {
 		start(part.VirtualIP, s.peers.site.VIP.Run) // stops after the MQTT server, so that devices see their connections close
 	}
 	start(part.MQTT, s.Site.WhileMember(s.MQTT().Run))
+	start(part.Routes, s.followRoutes)
+}
+
+// Reroute applies the current routes and streams to MQTT clients and bridges; see [mqtt.Server.Reroute]. Routes to a stream that the site
+// lacks apply once it has that stream. It may be called before Listen.
+func (s *Servers) Reroute(ctx context.Context) {
+	if server := s.MQTT(); server != nil {
+		server.Reroute(ctx)
+	} else {
+		chans.Wake(s.routesChanged) // Listen may have read the previous routes
+	}
+}
+
+// followRoutes calls Reroute for those who must not wait for it, until ctx is canceled.
+func (s *Servers) followRoutes(ctx context.Context) error {
+	for chans.Await(ctx, s.routesChanged) == nil {
+		s.Reroute(ctx)
+	}
+	return nil
 }
 
 // MQTT returns the MQTT server, or nil until Listen has succeeded.

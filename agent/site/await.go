@@ -69,12 +69,12 @@ func (s *ReplicatedSite) awaitStreams(ctx context.Context) error {
 
 // missingStream returns the first stream for devices that the site does not have, or "" if it has all.
 func (s *ReplicatedSite) missingStream() string {
-	for _, r := range s.config.MQTT.Routes {
+	for _, r := range s.cfg.Live().MQTT.Routes {
 		if _, ok := s.Stream(r.Stream); !ok {
 			return r.Stream
 		}
 	}
-	if _, ok := s.Stream(metadata.CommandsStream); !ok && s.config.Downlink.Topic != "" { // a connection keeps the routes that it started with
+	if _, ok := s.Stream(metadata.CommandsStream); !ok && s.config.Downlink.Topic != "" { // the routes name it too
 		return metadata.CommandsStream
 	}
 	return ""

@@ -89,7 +89,7 @@ func (c *Core) hasExcessBacklog() bool {
 		return true
 	}
 	return slices.ContainsFunc(c.store.Logs(), func(log *segstore.Log) bool {
-		_, isDeclared := c.config.Stream(log.Partition().Stream)
+		_, isDeclared := c.cfg.Live().Stream(log.Partition().Stream)
 		return isDeclared && log.BacklogExceedsRetention()
 	})
 }

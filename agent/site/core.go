@@ -110,6 +110,32 @@ func (c *Core) EffectiveConfig(stream metadata.StreamConfig) metadata.StreamConf
 	return stream
 }
 
+// declaredStreams returns the names of the streams in this gateway's config, sorted. The audit log always counts as
+// declared, so it is left out.
+func (c *Core) declaredStreams() (names []string) {
+	for _, stream := range c.cfg.Live().Streams {
+		if stream.Name != metadata.AuditStream {
+			names = append(names, stream.Name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// missingStreams returns the declared streams that image lacks, ready to be created.
+func (c *Core) missingStreams(image *metadata.Image) (missing []metadata.StreamConfig) {
+	live := c.cfg.Live()
+	for _, stream := range live.Streams {
+		// A reload always lists the audit log, which is otherwise created on first use.
+		isImplied := stream.Name == metadata.AuditStream && !slices.Contains(c.config.Streams, stream)
+		if image.Streams[stream.Name] == nil && !isImplied {
+			stream.FirstTarget = live.FirstTarget(&stream)
+			missing = append(missing, stream)
+		}
+	}
+	return missing
+}
+
 // configDiffs returns the names of the streams whose options in the site's metadata differ from this
 // gateway's.
 func (c *Core) configDiffs() []string {

@@ -89,6 +89,7 @@ func (s *ReplicatedSite) run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-changed:
+		case <-s.reloaded:
 		case <-tick.C:
 		}
 	}
@@ -227,9 +228,10 @@ func (s *ReplicatedSite) mustRegister() bool {
 	sameStore := m.StoreID == want.storeID && m.StoreIncarnation == want.storeIncarnation
 	responseLost := isMember && m.Incarnation > last.incarnation && sameStore
 	outdated := storeChanged || fenced || responseLost
-	// A registration also carries these two, which can change while the process runs.
+	// A registration also carries these, which can change while the process runs.
 	newlyRefusing := s.refusesClients.Load() && !last.refusesClients
-	hasNews := newlyRefusing || last.backlog != s.backlogPolicy()
+	streamsChanged := !slices.Equal(last.streams, s.declaredStreams())
+	hasNews := newlyRefusing || streamsChanged || last.backlog != s.backlogPolicy()
 	return ready && (outdated || hasNews)
 }
 
@@ -272,7 +274,7 @@ func (s *ReplicatedSite) updateSite(ctx context.Context) error {
 		}
 	}
 	for _, c := range s.newStreams(s.Quorum.Image()) {
-		_, err := s.Propose(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}})
+		_, err := s.Propose(ctx, createStream(c))
 		// All gateways try this at once. If another was first, with different options, configDiffs reports that.
 		if err != nil && !errors.Is(err, metadata.ErrNotAllowed) {
 			return fmt.Errorf("create stream %q: %w", c.Name, err)
@@ -317,9 +319,8 @@ func (s *ReplicatedSite) register(ctx context.Context) error {
 		StoreID: want.storeID, StoreIncarnation: want.storeIncarnation, Unclean: s.isUnclean(), Restored: restored,
 		Orphans: s.owner.Orphans, Unreplicated: s.unreplicated(), Backlog: s.backlogPolicy()}
 	want.backlog = r.Backlog
-	for _, stream := range c.Streams {
-		r.Streams = append(r.Streams, stream.Name)
-	}
+	r.Streams = s.declaredStreams()
+	want.streams = r.Streams
 	want.refusesClients = s.refusesClients.Load()
 	if !want.refusesClients { // otherwise the other gateways take over its Kafka clients and bridges
 		r.Kafka = c.Kafka.AdvertisedAddress(s.Address)
@@ -391,20 +392,14 @@ const firstStreamsTimeout = 30 * time.Second
 // newStreams returns the configured streams that the site does not have. The first streams are held back
 // until the site has bootstrap_expect gateways, so that their replicas are spread evenly. Because a gateway
 // may have failed since the site formed, they are held back for at most firstStreamsTimeout.
-func (s *ReplicatedSite) newStreams(image *metadata.Image) (missing []metadata.StreamConfig) {
+func (s *ReplicatedSite) newStreams(image *metadata.Image) []metadata.StreamConfig {
 	s.mu.Lock()
 	hasWaited := !s.registered.at.IsZero() && time.Since(s.registered.at) > firstStreamsTimeout
 	s.mu.Unlock()
 	if len(image.Streams) == 0 && len(image.Members) < s.expect() && !hasWaited {
 		return nil
 	}
-	for _, c := range s.config.Streams {
-		if image.Streams[c.Name] == nil {
-			c.FirstTarget = s.config.FirstTarget(&c)
-			missing = append(missing, c)
-		}
-	}
-	return missing
+	return s.missingStreams(image)
 }
 
 // gossipUpdate returns a function that updates the state of this gateway in gossip. It reads the state beforehand,

@@ -17,7 +17,7 @@ import (
 func TestNewStreams(t *testing.T) {
 	c := config.Default()
 	c.Site.BootstrapExpect = 3
-	s := &ReplicatedSite{Core: &Core{config: &c}}
+	s := &ReplicatedSite{Core: &Core{config: &c, cfg: Config{Live: func() *config.Config { return &c }}}}
 	image := metadata.NewImage()
 	for id := range metadata.NodeID(2) {
 		image.Members[id+1] = metadata.Member{}

@@ -40,6 +40,7 @@ type ReplicatedSite struct {
 
 	uplink      Uplink                                // see Start
 	subscribers []func(before, image *metadata.Image) // see OnChange
+	reloaded    chan struct{}                         // wakes run after ReloadStreams
 
 	saltKey []byte
 	raft    *quorum.Quorum // same as Quorum
@@ -87,12 +88,13 @@ type registration struct {
 	incarnation      uint64 // assigned by the site
 	at               time.Time
 	backlog          metadata.BacklogPolicy
-	refusesClients   bool // see RefuseClients
+	streams          []string // see declaredStreams
+	refusesClients   bool     // see RefuseClients
 }
 
 func openReplicated(core *Core) (*ReplicatedSite, error) {
 	s := &ReplicatedSite{Core: core, starts: core.cfg.starts(), random: rand.Uint64N(1 << 12),
-		probing: map[metadata.NodeID]struct{}{}, exited: map[metadata.NodeID]uint64{}}
+		probing: map[metadata.NodeID]struct{}{}, exited: map[metadata.NodeID]uint64{}, reloaded: make(chan struct{}, 1)}
 	if err := s.open(); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}

@@ -8,6 +8,7 @@ import (
 	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/bridge/auth/operator"
+	"cistern/gossip/base/chans"
 	"cistern/gossip/base/fault"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
@@ -58,6 +59,11 @@ func (s *ReplicatedSite) RemoveMember(ctx context.Context, req api.MemberRequest
 	return err
 }
 
+// createStream returns the metadata change that adds a stream.
+func createStream(c metadata.StreamConfig) metadata.Change {
+	return metadata.Change{PutStream: &metadata.PutStream{Config: c}}
+}
+
 // alterStream returns the metadata change that replaces a stream's options with c.
 func alterStream(c metadata.StreamConfig) metadata.Change {
 	return metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: true}}
@@ -96,11 +102,19 @@ func shortenOnly(options []string, own, was metadata.StreamConfig) metadata.Stre
 }
 
 // ReloadStreams applies the live options of the streams after a reload. A longer retention holds here at once. A shorter one needs
-// ApplyStreams: see [Core.EffectiveConfig]. Errors come from the store.
+// ApplyStreams: see [Core.EffectiveConfig]. New streams are created in the background, once the site has a majority. Errors come
+// from the store.
 func (s *ReplicatedSite) ReloadStreams(context.Context) error {
 	if streams := s.configDiffs(); len(streams) > 0 && !s.mayRollBack() {
 		s.log.Warn("the site keeps its own options for these streams; change them with `cistern config set`", "streams", streams)
 	}
+	image := s.Image()
+	for _, c := range s.newStreams(image) {
+		if _, result := controller.Apply(image, image.Index+1, createStream(c)); result.Err() != nil { // see CheckStream
+			s.log.Warn("the site can't create a stream, and the routes don't change while they name it", "stream", c.Name, "error", result.Err())
+		}
+	}
+	chans.Wake(s.reloaded)
 	return s.Replicas.Reapply()
 }
 

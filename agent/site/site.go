@@ -158,7 +158,7 @@ func (s *Site) CreateTable(ctx context.Context, c metadata.StreamConfig) error {
 	}
 	changed, cancel := s.Quorum.Watch()
 	defer cancel()
-	if _, err := s.Submit(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}}); err != nil {
+	if _, err := s.Submit(ctx, createStream(c)); err != nil {
 		return err
 	}
 	for !exists() {

@@ -123,6 +123,11 @@ func (s standaloneSite) WhileAssigned(ctx context.Context, bridge string, run fu
 // The gateway is its own majority. It takes the options of its streams from its config, as soon as that is final.
 
 func (s standaloneSite) ReloadStreams(ctx context.Context) error {
+	for _, c := range s.missingStreams(s.Image()) {
+		if _, err := s.propose(ctx, createStream(c)); err != nil {
+			return fmt.Errorf("create stream %q: %w", c.Name, err)
+		}
+	}
 	if s.mayRollBack() {
 		return s.Replicas.Reapply()
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"log/slog"
 	"path/filepath"
+	"slices"
 
 	"github.com/VictoriaMetrics/metrics"
 
@@ -16,6 +17,7 @@ import (
 	"cistern/bridge/mqtt/retained"
 	"cistern/bridge/record"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
 	"cistern/segstore/table"
 )
 
@@ -30,6 +32,7 @@ type Retained struct {
 	Index *retained.Index
 
 	data     string // the data directory
+	store    *segstore.Store
 	site     *site.Site
 	routes   *Routes
 	table    *table.Table
@@ -39,14 +42,14 @@ type Retained struct {
 
 // OpenRetained opens the retained messages, and has the store save them before it deletes their records.
 func OpenRetained(c *config.Config, tables *Tables, routes *Routes, problems *mqtt.Problems, set *metrics.Set) *Retained {
-	r := &Retained{data: c.Gateway.Data, site: tables.Site, routes: routes, caughtUp: make(chan struct{}), log: tables.Logger}
+	r := &Retained{data: c.Gateway.Data, store: tables.Store, site: tables.Site, routes: routes, caughtUp: make(chan struct{}), log: tables.Logger}
 	r.table = tables.Open(table.Config{Name: retainedTable, MaxBytes: retained.MaxTableBytes, MaxValueBytes: retained.MaxValueBytes, Choose: retained.Choose})
 	r.Index = retained.New(retained.Config{
 		Store:     tables.Store,
 		Table:     r.table,
 		Logs:      r.site.OpenLog,
 		Leads:     r.leads,
-		IsSplit:   c.Downlink.Allows,
+		IsSplit:   routes.IsSplit,
 		RescueDir: rescueDir(r.data),
 		Report:    problems.ReportShortage,
 		Metrics:   set,
@@ -89,9 +92,16 @@ func (r *Retained) Get(topic string) (*record.Message, error) {
 	if router == nil {
 		return nil, errNoRoutes
 	}
-	for _, p := range router.Partitions(topic) {
+	routed := router.Partitions(topic)
+	for _, p := range routed {
 		if err := r.Index.CatchUp(p); err != nil {
 			return nil, err
+		}
+	}
+	// An earlier route may have left the message elsewhere. Without a local replica, an outage there would delay every call.
+	for _, p := range r.routes.Routable() {
+		if r.store.Log(p) != nil && !slices.Contains(routed, p) {
+			_ = r.Index.CatchUp(p) // the table gets the message later
 		}
 	}
 	return r.Index.Get(topic), nil

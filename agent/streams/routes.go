@@ -16,9 +16,9 @@ import (
 
 // Routes combines the routes in a gateway's config with the streams that its site has now. It implements [mqtt.Routes].
 type Routes struct {
-	config *config.Config
-	site   *site.Site
-	clock  *clock.Clock
+	live  func() *config.Config
+	site  *site.Site
+	clock *clock.Clock
 
 	// The latest Router, and what it was built from.
 	mu         sync.Mutex
@@ -27,9 +27,9 @@ type Routes struct {
 	router     *mqtt.Router
 }
 
-// NewRoutes returns the routes of a gateway. clock marks the records that arrive before it is set.
-func NewRoutes(c *config.Config, s *site.Site, clock *clock.Clock) *Routes {
-	return &Routes{config: c, site: s, clock: clock}
+// NewRoutes returns the routes of a gateway. live returns its current config, and clock marks the records that arrive before it is set.
+func NewRoutes(live func() *config.Config, s *site.Site, clock *clock.Clock) *Routes {
+	return &Routes{live: live, site: s, clock: clock}
 }
 
 // CheckRoutes returns the error that [Routes.Build] would return once the site has the streams in c.
@@ -42,8 +42,8 @@ func CheckRoutes(c *config.Config) error {
 	return err
 }
 
-// Build returns a Router for the current routes, or the previous one and the error of [mqtt.NewRouter]. Each connection
-// holds on to its Router, so a new one is built only when the routes or their partition counts have changed.
+// Build returns a Router for the current routes, or the previous one and the error of [mqtt.NewRouter]. A new Router
+// empties each connection's route cache, so one is built only when the routes or their partition counts have changed.
 func (r *Routes) Build() (*mqtt.Router, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -55,7 +55,7 @@ func (r *Routes) Build() (*mqtt.Router, error) {
 	if r.router != nil && reflect.DeepEqual(routes, r.routes) && slices.Equal(partitions, r.partitions) {
 		return r.router, nil
 	}
-	router, err := mqtt.NewRouter(routes, r.partitionCount, r.config.Gateway.Site, r.clock.Mark)
+	router, err := mqtt.NewRouter(routes, r.partitionCount, r.live().Gateway.Site, r.clock.Mark)
 	if err == nil {
 		r.routes = routes
 		r.partitions = partitions
@@ -79,21 +79,22 @@ func (r *Routes) partitionCount(stream string) int32 {
 
 // List returns the current routes, in the order in which they are tried.
 func (r *Routes) List() (routes []record.Route) {
+	c := r.live()
 	shared := r.site.SharedImage()
-	hasKafka := r.config.Kafka.Address != "" || HasKafkaListener(shared)
-	for _, route := range r.config.MQTT.Routes {
+	hasKafka := c.Kafka.Address != "" || hasKafkaListener(shared)
+	for _, route := range c.MQTT.Routes {
 		stream, _ := r.site.Stream(route.Stream)
 		route.Acks = stream.Acks
 		route.Local = !stream.Drains()
 		route.HasKafkaProducers = hasKafka
-		route.OmitsTopic = !r.config.MQTT.HasHeader(record.HeaderTopic)
-		route.AddsUser = r.config.MQTT.HasHeader(record.HeaderUser)
-		route.AddsClient = r.config.MQTT.HasHeader(record.HeaderClient)
+		route.OmitsTopic = !c.MQTT.HasHeader(record.HeaderTopic)
+		route.AddsUser = c.MQTT.HasHeader(record.HeaderUser)
+		route.AddsClient = c.MQTT.HasHeader(record.HeaderClient)
 		routes = append(routes, route)
 	}
 	// Subscribers also receive commands, and messages from streams that only other gateways route to.
 	// Messages published on this gateway match an earlier route.
-	if r.config.Downlink.Topic != "" {
+	if c.Downlink.Topic != "" {
 		routes = append(routes, record.Route{Filter: "#", Stream: metadata.CommandsStream, Acks: metadata.AcksAll})
 	}
 	for _, name := range slices.Sorted(maps.Keys(shared.Streams)) {
@@ -129,13 +130,25 @@ func (r *Routes) Routable() (all []metadata.PartitionID) {
 	return all
 }
 
+// IsSplit implements retained.Config.IsSplit. Where devices can publish to several partitions, a route change on any
+// gateway may have moved the topic.
+func (r *Routes) IsSplit(topic string) bool {
+	var partitions int32
+	for name, s := range r.site.Image().Streams {
+		if isForSubscribers(name) && name != metadata.CommandsStream {
+			partitions += s.Config.Partitions
+		}
+	}
+	return partitions > 1 || r.live().Downlink.Allows(topic)
+}
+
 // isForSubscribers reports whether a stream may hold messages for MQTT subscribers.
 func isForSubscribers(stream string) bool {
 	return !metadata.IsReserved(stream) && stream != metadata.ReceiptsStream
 }
 
-// HasKafkaListener reports whether any gateway of a site serves Kafka clients.
-func HasKafkaListener(image *metadata.Image) bool {
+// hasKafkaListener reports whether any gateway of a site serves Kafka clients.
+func hasKafkaListener(image *metadata.Image) bool {
 	for _, m := range image.Members {
 		if m.Kafka != "" {
 			return true

@@ -26,7 +26,7 @@ import (
 // forCheck returns an Upstream without a gateway. All it can do is create a sink.
 func forCheck(c *config.Config) *Upstream {
 	instanceID := fmt.Sprintf("%08x", rand.Uint32()) // for the default MQTT client ID; same length as a real one
-	return &Upstream{config: c, cfg: Config{InstanceID: instanceID, Credentials: new(certs.CredentialSet)}, log: slog.New(slog.DiscardHandler)}
+	return &Upstream{config: c, cfg: Config{File: c, InstanceID: instanceID, Credentials: new(certs.CredentialSet)}, log: slog.New(slog.DiscardHandler)}
 }
 
 func (u *Upstream) isCheck() bool { return u.site == nil }
@@ -101,11 +101,12 @@ func (u *Upstream) CheckNewTopics(ctx context.Context, next *config.Config) erro
 	}
 	ctx, cancel := context.WithTimeout(ctx, newTopicsTimeout)
 	defer cancel()
+	live := u.cfg.live()
 	for _, s := range next.Streams {
-		was, declared := u.config.Stream(s.Name)
+		was, declared := live.Stream(s.Name)
 		topic := next.TopicOf(s)
-		newlyRouted := next.IsRouted(s.Name) && !u.config.IsRouted(s.Name)
-		isNew := !declared || topic != u.config.TopicOf(was) || newlyRouted
+		newlyRouted := next.IsRouted(s.Name) && !live.IsRouted(s.Name)
+		isNew := !declared || topic != live.TopicOf(was) || newlyRouted
 		if topic == "" || !isNew {
 			continue
 		}

@@ -35,7 +35,7 @@ func newRetirer(cfg Config, cursors *Cursors, awaitsReplay func(*segstore.Log) b
 
 // declares reports whether this gateway's config has a stream.
 func (r *Retirer) declares(stream string) bool {
-	_, declared := r.cfg.File.Stream(stream)
+	_, declared := r.cfg.live().Stream(stream)
 	return declared
 }
 

@@ -60,7 +60,7 @@ func (u *Upstream) kafkaConfig() (kafkasink.Config, error) {
 // streamTopic implements kafkasink.Config.StreamTopic. A stream that is not declared keeps its last topic, even
 // if only orphaned logs are left of it.
 func (u *Upstream) streamTopic(stream string) string {
-	if c, declared := u.config.Stream(stream); declared {
+	if c, declared := u.cfg.live().Stream(stream); declared {
 		return c.Topic
 	}
 	if c, stored := u.store.Stream(stream); stored {
@@ -77,13 +77,14 @@ func (u *Upstream) streamTopic(stream string) string {
 // topicPartitions returns the partition count for a stream's topic: the highest count among the stream, its
 // orphaned logs and the streams that share the topic.
 func (u *Upstream) topicPartitions(stream string) int32 {
-	own, _ := u.config.Stream(stream)
+	live := u.cfg.live()
+	own, _ := live.Stream(stream)
 	if !u.isCheck() {
 		own = u.stream(stream)
 	}
 	n := own.Partitions
-	for _, c := range u.config.Streams {
-		if c.Drains() && u.config.TopicOf(c) == u.config.TopicOf(own) {
+	for _, c := range live.Streams {
+		if c.Drains() && live.TopicOf(c) == live.TopicOf(own) {
 			n = max(n, c.Partitions)
 		}
 	}
@@ -101,21 +102,22 @@ func (u *Upstream) topicPartitions(stream string) int32 {
 // streamsInUse implements kafkasink.Config.StreamsInUse. A stream without routes counts if Kafka clients may write to it,
 // unless another stream has taken over its topic.
 func (u *Upstream) streamsInUse() (inUse []metadata.StreamConfig) {
-	all := u.config.Streams
+	live := u.cfg.live()
+	all := live.Streams
 	if !u.isCheck() {
 		all = u.site.Streams() // its partition counts hold, whatever the local config says
 	}
 	for _, c := range all {
-		own, isDeclared := u.config.Stream(c.Name)
+		own, isDeclared := live.Stream(c.Name)
 		if !isDeclared {
 			own = c
 		}
-		topic := u.config.TopicOf(own)
-		takesOver := func(o metadata.StreamConfig) bool { return u.config.IsRouted(o.Name) && u.config.TopicOf(o) == topic }
-		isTakenOver := slices.ContainsFunc(u.config.Streams, takesOver)
+		topic := live.TopicOf(own)
+		takesOver := func(o metadata.StreamConfig) bool { return live.IsRouted(o.Name) && live.TopicOf(o) == topic }
+		isTakenOver := slices.ContainsFunc(live.Streams, takesOver)
 		isForClients := (isDeclared || c.FromClient) && !metadata.IsReserved(c.Name)
-		mayHaveProducers := u.config.Kafka.Address != "" && isForClients && !isTakenOver
-		if topic != "" && (u.config.IsRouted(c.Name) || mayHaveProducers) {
+		mayHaveProducers := live.Kafka.Address != "" && isForClients && !isTakenOver
+		if topic != "" && (live.IsRouted(c.Name) || mayHaveProducers) {
 			inUse = append(inUse, c)
 		}
 	}

@@ -27,8 +27,9 @@ import (
 
 // Config configures an Upstream.
 type Config struct {
-	File        *config.Config // the gateway's configuration
-	InstanceID  string         // identifies this data directory on this host
+	File        *config.Config        // the gateway's configuration
+	Live        func() *config.Config // File with the current routes and streams; nil if they never change
+	InstanceID  string                // identifies this data directory on this host
 	Credentials *certs.CredentialSet
 	Logger      *slog.Logger
 
@@ -40,6 +41,14 @@ type Config struct {
 	Retained Retained
 	Time     Timekeeper
 	Now      func() time.Time // for the uplink's schedule and daily budget; nil means time.Now
+}
+
+// live returns the config with the current routes and streams.
+func (c *Config) live() *config.Config {
+	if c.Live == nil {
+		return c.File
+	}
+	return c.Live()
 }
 
 // Retained holds the site's retained messages.
