@@ -92,7 +92,7 @@ func (g *Gateway) checkTopics(ctx context.Context, next *config.Config) error {
 	var lost []string
 	for topic, stream := range g.Preview.RecentTopics(ctx) {
 		// A Kafka client may have written the record, bypassing the routes.
-		if g.Config.DrainedStreamOf(topic) == stream && next.DrainedStreamOf(topic) == "" {
+		if g.Live().DrainedStreamOf(topic) == stream && next.DrainedStreamOf(topic) == "" {
 			lost = append(lost, topic)
 		}
 	}

@@ -86,6 +86,7 @@ type state struct {
 	node        metadata.NodeID
 	incarnation uint64 // from the site; 0 before the gateway is registered
 	storeFailed bool
+	uncreated   []string // streams that the routes name, and that the site lacks
 }
 
 func (g *Gateway) state() *state {
@@ -96,6 +97,11 @@ func (g *Gateway) state() *state {
 		site:        g.Site.Agreed(), // the metadata from its last shutdown would still show this gateway as in sync
 	}
 	t.node, t.incarnation = g.Site.Registration()
+	for _, r := range g.Live().MQTT.Routes {
+		if _, exists := g.Site.Stream(r.Stream); !exists && !slices.Contains(t.uncreated, r.Stream) {
+			t.uncreated = append(t.uncreated, r.Stream)
+		}
+	}
 	return t
 }
 
@@ -120,6 +126,9 @@ func (s *state) missingSiteConditions() []string {
 		return []string{"it is not registered with the site yet"}
 	case m.Fenced:
 		return []string{"the site has fenced it"}
+	}
+	if len(s.uncreated) > 0 {
+		return []string{"the site has not created these streams: " + abbreviate(s.uncreated)}
 	}
 	if behind := s.behind(); len(behind) > 0 {
 		return []string{"not in sync yet: " + abbreviate(behind)}

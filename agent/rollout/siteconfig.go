@@ -76,6 +76,7 @@ type SiteConfig struct {
 // OpenSiteConfig opens the site config table by calling open.
 func OpenSiteConfig(g Gateway, dir *siteconfig.Dir, open func(table.Config) *table.Table) *SiteConfig {
 	s := &SiteConfig{gateway: g, dir: dir, operators: g.Config.Site.OperatorKeys(), started: time.Now(), settle: settleTime}
+	dir.SetStreams(g.Site.Stream)
 	s.table = open(table.Config{Name: "site-config", Monotonic: true, Choose: s.choose})
 	return s
 }
@@ -481,7 +482,7 @@ func (s *SiteConfig) check(d *configdata.Document) error {
 				Problem: fmt.Sprintf("is %d, but the stream %q has %d: %s", partitions, name, was.Partitions, config.ErrPartitionsFixed), Hint: config.MorePartitionsHint}}
 		}
 		c, _ := next.Stream(name)
-		if _, isOwn := s.gateway.Config.Stream(name); !isOwn {
+		if _, isOwn := s.gateway.Live().Stream(name); !isOwn {
 			if missing := missingOptions(options, was, c); missing != "" {
 				return fault.Invalid.Errorf("the stream %s exists with options that the change would reset: to keep them, also set %s", name, missing)
 			}

@@ -19,6 +19,7 @@ import (
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/fault"
 	"cistern/gossip/base/sys"
+	"cistern/gossip/metadata"
 	"cistern/segstore/vfs"
 )
 
@@ -46,6 +47,8 @@ type Dir struct {
 	live    *config.Config // the result of the last Reload, or running
 	layers  config.Layers  // of the configuration in effect
 	ignored []string
+
+	streams func(name string) (metadata.StreamConfig, bool) // see SetStreams; may be nil
 
 	rolledBack *configdata.Document // see RolledBackAtStart
 	loadErr    error                // see LoadError
@@ -262,10 +265,25 @@ func (d *Dir) Reload() (*config.Config, error) {
 		return nil, err
 	}
 	d.layers = next.Layers()
-	d.layers.NeedsRestart = d.running.NeedsRestart(&next)
+	d.layers.NeedsRestart = d.inUse(&next).NeedsRestart(&next)
 	d.ignored = next.Ignored()
-	d.live = d.live.WithLive(&next)
+	d.live = d.inUse(&next).WithLive(&next)
 	return d.live, nil
+}
+
+// SetStreams gives the Dir the streams that the gateway has, whether or not they are declared. streams must not use the Dir.
+func (d *Dir) SetStreams(streams func(name string) (metadata.StreamConfig, bool)) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.streams = streams
+}
+
+// inUse returns what the gateway runs with, for a comparison with next. d.mu must be held.
+func (d *Dir) inUse(next *config.Config) *config.Config {
+	if d.streams == nil {
+		return d.live
+	}
+	return d.live.WithExisting(next, d.streams)
 }
 
 // Ignored returns config.Config.Ignored for the site config in effect.
@@ -288,7 +306,7 @@ func (d *Dir) LayersWithEdits() config.Layers {
 	defer d.mu.Unlock()
 	l := d.layers
 	if next, err := d.load(d.running.Sources()); err == nil {
-		l.NeedsRestart = d.running.NeedsRestart(&next)
+		l.NeedsRestart = d.inUse(&next).NeedsRestart(&next)
 	}
 	return l
 }
@@ -432,7 +450,7 @@ func (d *Dir) Begin(doc *configdata.Document, forceRestart bool) (needsRestart b
 	// and a reload reads only those of live options at once.
 	hasNewFiles := slices.ContainsFunc(d.newFiles(doc, &next), func(option string) bool { return !config.IsLive(option) })
 	mustReconnect := hasNewFiles && (doc.Derived != nil || doc.Committed)
-	needsRestart = forceRestart || mustReconnect || len(d.running.NeedsRestart(&next)) > 0
+	needsRestart = forceRestart || mustReconnect || len(d.inUse(&next).NeedsRestart(&next)) > 0
 	s.Candidate = doc
 	s.Started = !needsRestart
 	return needsRestart, d.save(s)
@@ -483,7 +501,7 @@ func (d *Dir) Reject(doc *configdata.Document, reason string) (needsRestart bool
 		return false, d.save(s)
 	}
 	next, err := d.validateLocked(s.Current, nil)
-	s.Rejected.Restarts = err != nil || len(d.running.NeedsRestart(&next)) > 0
+	s.Rejected.Restarts = err != nil || len(d.inUse(&next).NeedsRestart(&next)) > 0
 	_ = d.save(s)
 	d.state = s // even if the disk is full: the next process rolls back the stored rollout
 	return s.Rejected.Restarts, nil
