@@ -78,7 +78,11 @@ func showUpstream(b *strings.Builder, p colors, r *preflight.Report) {
 		if utf8.RuneCountInString(f.Subject) > subjectWidth {
 			subject = f.Subject + newLine
 		}
-		b.WriteString(paint[f.Result](fmt.Sprintf("%-*s", resultWidth, f.Result)) + subject + wrapped(f.Text))
+		result := paint[f.Result](fmt.Sprintf("%-*s", resultWidth, f.Result))
+		if f.IsNote {
+			result = fmt.Sprintf("%-*s", resultWidth, "note")
+		}
+		b.WriteString(result + subject + wrapped(f.Text))
 		if f.Fix != "" {
 			b.WriteString(newLine + wrapped("fix: "+f.Fix))
 		}

@@ -47,7 +47,10 @@ func drainedPartitions(d *api.Document) []partitionJSON {
 
 // devicePartitions returns the partitions with the messages of devices: all but those of tables.
 func devicePartitions(d *api.Document) []partitionJSON {
-	return slices.DeleteFunc(allPartitions(d), func(p partitionJSON) bool { return metadata.IsTable(p.Stream) })
+	hasNoCommands := d.Downlink != nil && d.Downlink.RequestsOnly
+	return slices.DeleteFunc(allPartitions(d), func(p partitionJSON) bool {
+		return metadata.IsTable(p.Stream) || (hasNoCommands && metadata.IsDownlink(p.Stream))
+	})
 }
 
 // cells has a function for each column that a table of partitions can have. It returns the text of

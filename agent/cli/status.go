@@ -192,8 +192,12 @@ func connectionLines(t *pairs, d *api.Document) {
 			t.add("retiring", retiringLine(&s, d.Uplink.Kind))
 		}
 	}
-	if d.Downlink != nil {
-		t.add("commands", commandsLine(d.Downlink))
+	switch down := d.Downlink; {
+	case down == nil:
+	case !down.RequestsOnly:
+		t.add("commands", commandsLine(down))
+	case down.Reading:
+		t.add("commands", "none are allowed for devices; the site can be managed through Kafka")
 	}
 	if d.Gateway.WebUI != "" {
 		t.add("web UI", human.Printable(d.Gateway.WebUI))

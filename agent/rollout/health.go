@@ -396,7 +396,7 @@ func (s siteState) partitions() map[metadata.PartitionID]partition {
 			id := stream.ID(p)
 			one, ok := all[id]
 			if !ok {
-				one = partition{id: id, clientWritten: stream.IsClientStream(), drained: !stream.SiteOnly, state: status.DrainOff}
+				one = partition{id: id, clientWritten: stream.IsClientStream(), drained: !stream.SiteOnly && !stream.Internal, state: status.DrainOff}
 			}
 			one.end = max(one.end, p.HighWatermark)
 			if d.Drains(p) {
