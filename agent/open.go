@@ -224,6 +224,7 @@ func (a *Agent) openRollouts() error {
 		Live:      a.live.Load,
 		ApplyLive: a.applyLive,
 		Hangups:   a.process.Hangups,
+		Restarted: site.Restarted(&a.config),
 		Store:     a.store,
 		Site:      a.site,
 		Users:     a.access.Users,
@@ -270,6 +271,7 @@ func (a *Agent) openDownlink() error {
 		RequestTime:   a.time.RequestTime,
 		ClockMark:     a.clock.Mark,
 		HandleRequest: a.rollouts.Respond,
+		RequestsSince: site.Restarted(&a.config),
 		Logger:        a.log,
 	}
 	if !a.site.IsStandalone() {

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/csv"
@@ -24,10 +25,11 @@ import (
 // runningSite is a site of one card, whose gateway runs on this host. Its ports are moved, and mDNS is off.
 type runningSite struct {
 	*workstation
-	binary  string
-	tlsPort int
-	config  string // of the gateway
-	process *rig.Process
+	binary   string
+	tlsPort  int
+	sitePort string // with its host
+	config   string // of the gateway
+	process  *rig.Process
 }
 
 func (s *runningSite) boot(drive string) {
@@ -35,11 +37,15 @@ func (s *runningSite) boot(drive string) {
 	files["data/site.json"] = readFiles(s.t, drive)["cistern/first.json"]
 	files["cistern.toml"] = strings.NewReplacer(
 		"[gateway]\n", "[gateway]\ndata = 'data'\n",
-		"[site]\n", "[site]\nmdns = false\ngossip = '127.0.0.1:0'\nlisten = '127.0.0.1:0'\n",
+		"[site]\n", "[site]\nmdns = false\ngossip = '127.0.0.1:0'\nlisten = '"+cmp.Or(s.sitePort, "127.0.0.1:0")+"'\n",
 		":8883", fmt.Sprint(":", s.tlsPort), ":1883", "127.0.0.1:0", ":7612", "127.0.0.1:0",
 	).Replace(files["cistern.toml"])
 	s.config = filepath.Join(writeFiles(s.t, s.t.TempDir(), files), "cistern.toml")
 	boot(s.t, drive)
+	s.start()
+}
+
+func (s *runningSite) start() {
 	var err error
 	s.process, err = rig.Start(nil, s.binary, "run", "--config", s.config)
 	await.NoError(s.t, err)
