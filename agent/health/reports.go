@@ -13,6 +13,7 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 
 	"cistern/agent/api"
+	"cistern/agent/config/configdata"
 	"cistern/agent/fleet"
 	"cistern/agent/health/digest"
 	"cistern/bridge/drain"
@@ -60,8 +61,9 @@ type Reports struct {
 	skipLast         atomic.Bool        // see SkipLast
 	rejection        atomic.Value       // a string: why the upstream rejected the last report
 
-	fingerprint    string   // result of fingerprintOf in the last call to check; used only by check
-	checkedMembers []string // used only by checkMembers
+	fingerprint    string               // result of fingerprintOf in the last call to check; used only by check
+	outcomes       []configdata.Outcome // likewise
+	checkedMembers []string             // used only by checkMembers
 
 	collecting sync.Mutex  // held by collect
 	collected  time.Time   // end of the last collect; guarded by collecting
@@ -161,12 +163,18 @@ func (r *Reports) await(ctx context.Context, every time.Duration) bool {
 	return true
 }
 
-// check triggers a report if a warning was raised or cleared, the uplink has come up, or a warning has
-// started to hold up records. It also triggers a sample for the history.
+// check triggers a report if a warning was raised or cleared, the uplink has come up, a warning has
+// started to hold up records, or a change has a new outcome. It also triggers a sample for the history.
 func (r *Reports) check(d *api.Document) {
 	select {
 	case r.polled <- d:
 	default: // the previous sample is still being taken, or there is no web UI
+	}
+	if c := d.SiteConfig; c != nil { // an operator's command is waiting for these, and they can't flap
+		if outcomes := slices.Concat(c.Changes, c.UserChanges); !slices.Equal(outcomes, r.outcomes) {
+			r.outcomes = outcomes
+			chans.Wake(r.urgent)
+		}
 	}
 	fingerprint := fingerprintOf(d)
 	if fingerprint == r.fingerprint {
@@ -177,7 +185,7 @@ func (r *Reports) check(d *api.Document) {
 }
 
 // fingerprintOf returns a string that changes whenever a report is due. It covers the doubts, the codes of the
-// active warnings, whether any of them is holding up records, the outcomes of changes to the config and the users, and
+// active warnings, whether any of them is holding up records, and
 // whether the uplink is up. While the uplink is up, it also includes the gateway's ID, which changes when its
 // site forms: without a new report, the upstream would not know that the gateway is a member. Nor would
 // `cistern verify` know about new topics and omissions.
@@ -192,9 +200,6 @@ func fingerprintOf(d *api.Document) string {
 	}
 	for _, doubt := range digest.Doubts(d) {
 		fingerprint.WriteString(string(doubt.Cause) + " ")
-	}
-	if d.SiteConfig != nil {
-		fmt.Fprint(&fingerprint, d.SiteConfig.Changes, d.SiteConfig.UserChanges)
 	}
 	if d.Uplink.State == status.UplinkUp {
 		fingerprint.WriteString(status.UplinkUp + d.Gateway.ID)

@@ -14,6 +14,7 @@ import (
 	"cistern/agent/admin/tail"
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/config/configdata"
 	"cistern/agent/fleet"
 	"cistern/agent/health/digest"
 	"cistern/bridge/drain"
@@ -112,6 +113,12 @@ func TestReportIsDue(t *testing.T) {
 		flap()
 		time.AfterFunc(time.Second, r.SendFirst)
 		due(3*time.Hour + time.Minute + time.Second)
+
+		// So is the outcome of a change.
+		start = time.Now()
+		d.SiteConfig = &api.SiteConfigState{Changes: []configdata.Outcome{{Revision: 1, State: configdata.Committed}}}
+		r.check(d)
+		due(0)
 
 		// So are the regular ones.
 		start = time.Now()
