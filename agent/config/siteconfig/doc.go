@@ -36,6 +36,8 @@
 //     same name and key are indistinguishable.
 //   - A change that arrives while another is being rolled out joins that rollout. Both are committed or
 //     rolled back together.
+//   - A step can't depend on a gateway's local config, so a change to one route carries the whole list. The site rejects it
+//     unless its routes are the ones that the sender started from; see [ChangeRequest.CheckAgainst].
 //   - No operator signs the commit. A stolen gateway cannot invent or omit options, but it can commit a
 //     change that failed its health check.
 package siteconfig
