@@ -33,13 +33,13 @@ const maxSiteConfigBytes = 1 << 20
 
 func newConfigApply() *cobra.Command {
 	var merges bool
-	read := func(file string) (source, error) {
+	read := func(file string) (edited, error) {
 		text, err := textfile.Read(file, maxSiteConfigBytes)
-		return source{file, string(text)}, err
+		return edited{file: file, text: string(text)}, err
 	}
 	cmd := configCommand{
 		name: func(args []string) string { return strings.TrimSuffix(filepath.Base(args[0]), ".toml") },
-		edit: func(e siteconfig.Editor, routes siteconfig.Routes, args []string) (source, error) {
+		edit: func(e siteconfig.Editor, routes siteconfig.Routes, args []string) (edited, error) {
 			from, err := read(args[0])
 			switch {
 			case err != nil:

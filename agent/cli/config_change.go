@@ -23,15 +23,18 @@ import (
 type configCommand struct {
 	// edit makes the command's changes with no more than the current routes, as --via-kafka requires. It is nil if the command
 	// needs the current config.
-	edit func(e siteconfig.Editor, routes siteconfig.Routes, args []string) (source, error)
+	edit func(e siteconfig.Editor, routes siteconfig.Routes, args []string) (edited, error)
 	// change makes them in change.Draft. If it is nil, edit does.
 	change func(c *cobra.Command, change *configpush.Change, args []string) error
 	// name returns the start of the default label.
 	name func(args []string) string
 }
 
-// source is the file that a change comes from, or the zero value.
-type source struct{ file, text string }
+// edited is the result of configCommand.edit.
+type edited struct {
+	file, text string // that the change comes from, if any
+	noRoute    error  // about a route to remove that does not exist; one of many sites may lack it
+}
 
 // build adds the flags and the run function to c.
 func (cmd configCommand) build(c *cobra.Command) *cobra.Command {
@@ -103,7 +106,7 @@ func (cmd configCommand) makeDraft(c *cobra.Command, change *configpush.Change, 
 func (cmd configCommand) editDraft(change *configpush.Change, args []string) error {
 	from, err := cmd.edit(change.Draft, siteconfig.RoutesOf(change.Layers), args)
 	change.File, change.Text = from.file, from.text
-	return err
+	return cmp.Or(err, from.noRoute)
 }
 
 // label returns the label of a change, which does not depend on the site or on the way to it. text is the operator's, if any.
@@ -111,11 +114,8 @@ func (cmd configCommand) label(flag labelFlag, key *operator.Key, args []string,
 	content := []any{text}
 	if cmd.edit != nil {
 		var request siteconfig.ChangeRequest
-		from, err := cmd.edit(&request, nil, args)
-		content = []any{from.text, request.Change}
-		if err != nil && from.file == "" { // it removes a route
-			content = []any{args}
-		}
+		from, _ := cmd.edit(&request, nil, args) // the error is reported for the site
+		content = []any{from.text, request.Change, fmt.Sprint(from.noRoute)}
 	}
 	return flag.or(cmd.name(args), content, key)
 }

@@ -1,11 +1,13 @@
 package cli
 
 import (
+	"errors"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"cistern/agent/config/siteconfig"
+	"cistern/gossip/base/fault"
 )
 
 const configSetHelp = `Set changes options on all gateways of a site, or on a standalone gateway. They
@@ -53,17 +55,17 @@ func newConfigSet() *cobra.Command {
 		Short: "change options on all gateways",
 		Long:  configSetHelp,
 		Args:  arguments(1, 1000, "one or more OPTION=VALUE"),
-	}, func(d siteconfig.Editor, _ siteconfig.Routes, args []string) error {
+	}, func(d siteconfig.Editor, _ siteconfig.Routes, args []string) (edited, error) {
 		for _, arg := range args {
 			key, value, ok := strings.Cut(arg, "=")
 			if !ok {
-				return usageError("write "+arg+"=VALUE, or remove the option with `cistern config unset "+arg+"`", "%q has no value", arg)
+				return edited{}, usageError("write "+arg+"=VALUE, or remove the option with `cistern config unset "+arg+"`", "%q has no value", arg)
 			}
 			if err := d.Set(key, value); err != nil {
-				return err
+				return edited{}, err
 			}
 		}
-		return nil
+		return edited{}, nil
 	})
 }
 
@@ -84,31 +86,34 @@ func newConfigUnset() *cobra.Command {
 		Short: "remove options, so that the local config applies again",
 		Long:  configUnsetHelp,
 		Args:  arguments(1, 1000, "one or more OPTIONs"),
-	}, func(d siteconfig.Editor, routes siteconfig.Routes, args []string) error {
-		for _, key := range args {
-			if filter, isRoute := strings.CutPrefix(key, siteconfig.RoutePrefix); isRoute {
-				rest, err := routes.Without(filter)
-				if err != nil {
-					return err
-				}
-				if err := d.SetRoutes(routes, rest); err != nil {
-					return err
-				}
-				routes = rest
-			} else if err := d.Unset(key); err != nil {
-				return withHint(err, "`cistern config show --site-only` prints it; `cistern config edit` also removes options of the local config")
+	}, unsetOptions)
+}
+
+func unsetOptions(d siteconfig.Editor, routes siteconfig.Routes, args []string) (result edited, err error) {
+	for _, key := range args {
+		filter, isRoute := strings.CutPrefix(key, siteconfig.RoutePrefix)
+		if !isRoute {
+			if err := d.Unset(key); err != nil {
+				return result, withHint(err, "`cistern config show --site-only` prints it; `cistern config edit` also removes options of the local config")
 			}
+			continue
 		}
-		return nil
-	})
+		rest := routes.Without(filter)
+		if len(rest) == len(routes) {
+			result.noRoute = errors.Join(result.noRoute, fault.NotFound.Errorf("there is no route with the filter %q", filter))
+		}
+		if err := d.SetRoutes(routes, rest); err != nil {
+			return result, err
+		}
+		routes = rest
+	}
+	return result, nil
 }
 
 // stepsCommand returns c as a command whose arguments are options.
-func stepsCommand(c *cobra.Command, edit func(d siteconfig.Editor, routes siteconfig.Routes, args []string) error) *cobra.Command {
+func stepsCommand(c *cobra.Command, edit func(d siteconfig.Editor, routes siteconfig.Routes, args []string) (edited, error)) *cobra.Command {
 	return configCommand{
-		edit: func(e siteconfig.Editor, routes siteconfig.Routes, args []string) (source, error) {
-			return source{}, edit(e, routes, args)
-		},
+		edit: edit,
 		name: func(args []string) string { // other sites can read a label, so it has no value and no filter
 			option, _, _ := strings.Cut(args[0], "=")
 			parts := strings.Split(option, ".")

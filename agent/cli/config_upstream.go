@@ -1,7 +1,9 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"time"
@@ -32,35 +34,24 @@ func (cmd configCommand) sendConfig(c *cobra.Command, flags *rolloutFlags, wait 
 	}
 	label := cmd.label(flags.label, sites.operator, args, "")
 	requests := map[*dispatch.Site]*siteconfig.ChangeRequest{}
-	var diffs, notes human.Groups
-	restarts := false
+	var preview sitesPreview
 	for _, site := range sites.all {
-		request := &siteconfig.ChangeRequest{Change: configdata.Change{Site: site.Name(), Timeout: flags.timeout, Force: flags.force}, Label: label}
-		diff, needsRestart, err := cmd.prepare(request, site, args)
+		requests[site] = &siteconfig.ChangeRequest{Change: configdata.Change{Site: site.Name(), Timeout: flags.timeout, Force: flags.force}, Label: label}
+		err := cmd.prepare(requests[site], site, args, &preview)
 		if err != nil && len(sites.all) > 1 {
 			err = fmt.Errorf("%s: %w", site.Name(), err)
 		}
 		if err != nil {
 			return unchanged(err)
 		}
-		requests[site] = request
-		restarts = restarts || needsRestart
-		diffs.Add(site.Name(), diff)
-		for _, note := range reportNotes(site) {
-			notes.Add(site.Name(), note)
-		}
+	}
+	if len(preview.noRoute) == len(sites.all) {
+		return unchanged(preview.noRoute[0])
 	}
 	out := c.OutOrStdout()
-	for diff, names := range diffs.All() {
-		writeLine(out, "Changes at %s:", human.Names(names))
-		fmt.Fprint(out, paintDiff(diff, newColors(out)))
-	}
-	printGroups(out, &notes)
-	if restarts {
-		writeLine(out, "%s the gateways restart one at a time, unless only live options change.", reconnectNotice)
-	}
-	if restarts || len(sites.all) > 1 {
-		if err := confirmOnTerminal(c, fmt.Sprintf("Send this to %s?", human.Plural(len(sites.all), "site"))); err != nil {
+	preview.print(out)
+	if preview.restarts || len(sites.all) > 1 {
+		if err := sites.confirm(c); err != nil {
 			return err
 		}
 	}
@@ -72,7 +63,31 @@ func (cmd configCommand) sendConfig(c *cobra.Command, flags *rolloutFlags, wait 
 	r.Record = func(s *dispatch.Site) error {
 		return s.Dir.Record(requests[s].Effect(), configdata.Outcome{Revision: r.Revision, Label: label})
 	}
-	return sites.run(c, out, r, label)
+	if err := sites.run(c, out, r, label); err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(sites.all, func(s *dispatch.Site) bool { return !s.Response.WasNotSet }) {
+		return &exitError{fmt.Errorf("%s is not in the site config", strings.Join(args, " ")), "check its spelling; nothing was changed", exitRejected}
+	}
+	return nil
+}
+
+// sitesPreview is what a config change does to its sites.
+type sitesPreview struct {
+	diffs, notes human.Groups
+	restarts     bool
+	noRoute      []error // see edited
+}
+
+func (p *sitesPreview) print(w io.Writer) {
+	for diff, names := range p.diffs.All() {
+		writeLine(w, "Changes at %s:", human.Names(names))
+		fmt.Fprint(w, paintDiff(diff, newColors(w)))
+	}
+	printGroups(w, &p.notes)
+	if p.restarts {
+		writeLine(w, "%s the gateways restart one at a time, unless only live options change.", reconnectNotice)
+	}
 }
 
 // checkStaging returns an error if the command could not tell whether a change has failed at the first of many sites.
@@ -91,24 +106,33 @@ func checkStaging(sites []*dispatch.Site, wait time.Duration) error {
 	return nil
 }
 
-// prepare fills in a site's request, and describes its effect.
-func (cmd configCommand) prepare(request *siteconfig.ChangeRequest, site *dispatch.Site, args []string) (diff string, restarts bool, err error) {
+// prepare fills in a site's request, and adds its effect to all.
+func (cmd configCommand) prepare(request *siteconfig.ChangeRequest, site *dispatch.Site, args []string, all *sitesPreview) error {
 	routes, err := site.Dir.Routes()
 	if err != nil {
-		return "", false, err
+		return err
 	}
-	source, err := cmd.edit(request, routes, args)
+	from, err := cmd.edit(request, routes, args)
 	if err != nil {
-		return "", false, err
+		return err
 	}
-	if _, err := configdata.Compress(request); err != nil {
-		return "", false, err
+	if _, err := configdata.Compress(request); err != nil { // too large
+		return err
 	}
-	preview, err := site.Dir.Preview(request.Effect(), source.file, source.text)
+	preview, err := site.Dir.Preview(request.Effect(), from.file, from.text)
 	if site.Dir == nil {
 		preview.Restarts = !request.IsLive()
 	}
-	return preview.Diff, preview.Restarts, err
+	all.restarts = all.restarts || preview.Restarts
+	all.diffs.Add(site.Name(), preview.Diff)
+	if from.noRoute != nil {
+		all.noRoute = append(all.noRoute, from.noRoute)
+		all.notes.Add(site.Name(), human.OneLine(from.noRoute.Error()))
+	}
+	for _, note := range reportNotes(site) {
+		all.notes.Add(site.Name(), note)
+	}
+	return err
 }
 
 // reportNotes says why the site may differ from its directory, or won't respond soon.
@@ -126,15 +150,8 @@ func reportNotes(s *dispatch.Site) (notes []string) {
 	}
 	for _, o := range slices.Backward(s.Report.Config) {
 		if !o.HasFailed() && o.Revision > s.Dir.Revision() {
-			return append(notes, strings.TrimSpace("has a change that was not made from its directory, so its values may differ "+parenthesized(o.Label)))
+			return append(notes, "its values may differ: "+cmp.Or(o.Label, "its latest change")+" was not made from its directory")
 		}
 	}
 	return notes
-}
-
-func parenthesized(text string) string {
-	if text == "" {
-		return ""
-	}
-	return "(" + text + ")"
 }

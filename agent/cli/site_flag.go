@@ -177,6 +177,9 @@ func (f *gatewayFlags) forEachSite(c *cobra.Command, stops bool, run func() erro
 	if f.remote.gateway+f.remote.keyFile != "" {
 		return usageError("", "--gateway and --key-file are for one site, and --site has %d", len(sites))
 	}
+	if err := confirmOnTerminal(c, fmt.Sprintf("Change %d sites, one after another?", len(sites))); err != nil {
+		return err
+	}
 	var failed, skipped []string
 	isStopped := false
 	for _, site := range sites {
@@ -187,7 +190,8 @@ func (f *gatewayFlags) forEachSite(c *cobra.Command, stops bool, run func() erro
 		fmt.Fprintf(c.ErrOrStderr(), "%s:\n", site.name)
 		f.remote.site = &site
 		if err := run(); err != nil {
-			isStopped = printError(c.ErrOrStderr(), err) != exitNotRunning && stops
+			wasReached := printError(c.ErrOrStderr(), err) != exitNotRunning
+			isStopped = stops && wasReached && !errors.Is(err, fault.NotFound) // this site has nothing to unset
 			failed = append(failed, site.name)
 		}
 	}

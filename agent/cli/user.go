@@ -103,6 +103,7 @@ type userFlags struct {
 func (f *userFlags) addChangeFlags(c *cobra.Command, run func(c *cobra.Command, args []string) error) {
 	f.viaKafka.add(c)
 	f.label.add(c)
+	withYes(c)
 	c.RunE = func(c *cobra.Command, args []string) error {
 		if err := f.viaKafka.checkFlags(c); err != nil {
 			return err

@@ -107,6 +107,12 @@ func (t *kafkaTarget) put(_ context.Context, hashes map[string]string) error {
 		return nil
 	}
 	defer t.sites.follow(t.c)()
+	if len(t.sites.all) > 1 { // devices at different sites may have the same name
+		t.preview(hashes)
+		if err := t.sites.confirm(t.c); err != nil {
+			return err
+		}
+	}
 	label := t.flags.label.or("users", hashes, t.sites.operator)
 	mayHaveChanged := false
 	for names := range slices.Chunk(slices.Sorted(maps.Keys(hashes)), api.MaxUserChanges) {
@@ -118,6 +124,33 @@ func (t *kafkaTarget) put(_ context.Context, hashes map[string]string) error {
 		return t.outcome
 	}
 	return nil
+}
+
+// preview prints what the changes do at each site, according to its directory.
+func (t *kafkaTarget) preview(hashes map[string]string) {
+	var sites human.Groups
+	for _, s := range t.sites.all {
+		var effects human.Groups
+		for _, name := range slices.Sorted(maps.Keys(hashes)) {
+			effects.Add(name, describeUserChange(users.IsPassword(t.files[s].Get(name)), hashes[name] == userlist.Removed))
+		}
+		for effect, names := range effects.All() {
+			sites.Add(s.Name(), effect+" "+human.Names(names))
+		}
+	}
+	printGroups(t.c.ErrOrStderr(), &sites)
+}
+
+func describeUserChange(exists, removes bool) string {
+	switch {
+	case exists && removes:
+		return "removes"
+	case exists:
+		return "replaces the password of"
+	case removes:
+		return "blocks the name"
+	}
+	return "adds"
 }
 
 // mayHaveUsers reports whether a site may have at least a part of the last request. A site that names users has changed the others.

@@ -132,6 +132,10 @@ func printGroups(w io.Writer, groups *human.Groups) {
 	}
 }
 
+func (k *kafkaSites) confirm(c *cobra.Command) error {
+	return confirmOnTerminal(c, fmt.Sprintf("Send this to %s?", human.Plural(len(k.all), "site")))
+}
+
 // run sends a change, and prints its progress to w. The error says how far it has come.
 func (k *kafkaSites) run(c *cobra.Command, w io.Writer, r *dispatch.Rollout, label string) error {
 	r.Sites = k.all
@@ -187,6 +191,9 @@ func describeResult(s *dispatch.Site, revision int64) string {
 		return "offline, and will fetch it from Kafka"
 	case o.State == "":
 		return "no response yet"
+	}
+	if s.Response.WasNotSet {
+		return "nothing to unset"
 	}
 	o.Revision = revision
 	o.Label = ""

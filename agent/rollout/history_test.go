@@ -47,3 +47,21 @@ func TestHistoryOfConfigChanges(t *testing.T) {
 	s.commit(labeled(9, "last", "log.level"))
 	expect("first rolled back", "joined rolled back", "direct rolled back", "last committed")
 }
+
+// A command for many sites is repeated after a failure, and also reaches sites that never had the option.
+func TestNeedlessUnsetIsCommitted(t *testing.T) {
+	t.Parallel()
+	s := newRemoteSite(t)
+	unset := func(seconds int64, paths ...string) *siteconfig.ChangeRequest {
+		o := s.request(seconds, "log.level", "warn")
+		o.Steps = nil
+		for _, path := range paths {
+			await.NoError(t, o.Unset(path))
+		}
+		return o
+	}
+	s.commit(s.request(0, "log.level", "warn"))
+	s.submit(unset(1, "log.level", "mqtt.acl_file"), "mqtt.acl_file is not in the site config")
+	s.commit(unset(2, "log.level"))
+	s.submit(unset(3, "log.level"), `"state":"committed","was_not_set":true`)
+}

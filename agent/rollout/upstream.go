@@ -66,6 +66,12 @@ func (s *SiteConfig) changeConfig(ctx context.Context, plain []byte, record *aud
 	}
 	var before Flow
 	d, err := s.derive(site, o)
+	if errors.Is(err, siteconfig.ErrNotSet) && site.Pending() == nil && o.IsNeedless(site.Committed) { // it must not stop the rollout to other sites
+		record.Result = audit.Repeated
+		response.State = configdata.Committed
+		response.WasNotSet = true
+		return response, s.rememberChange(ctx, site, response.Outcome)
+	}
 	if err == nil && !o.Force {
 		before, err = s.observe(ctx, site, d)
 	}

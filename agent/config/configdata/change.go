@@ -129,6 +129,7 @@ func (o Outcome) Shortened() Outcome {
 type Response struct {
 	Outcome
 	Detail          string   `json:"detail,omitempty"`           // completes Reason
+	WasNotSet       bool     `json:"was_not_set,omitempty"`      // the change only unsets options that the site config lacks
 	Skipped         []string `json:"skipped,omitempty"`          // the users that were not changed, if others were
 	UnknownUsers    []string `json:"unknown_users,omitempty"`    // are removed now, but the site had no password for them
 	HasCertificates bool     `json:"has_certificates,omitempty"` // such a user may have logged in with a certificate

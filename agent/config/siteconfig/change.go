@@ -2,6 +2,7 @@ package siteconfig
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"reflect"
@@ -91,6 +92,13 @@ func (r *ChangeRequest) Seal(by *operator.Key, siteKey sitekey.Key) ([]byte, err
 	r.Sign(by)
 	packed, err := configdata.Compress(r)
 	return siteKey.Seal(packed), err
+}
+
+// IsNeedless reports whether the request only unsets options that a document lacks. d may be nil.
+func (r *ChangeRequest) IsNeedless(d *configdata.Document) bool {
+	draft, err := Edit(cmp.Or(d, new(configdata.Document)))
+	hasEffect := func(s configdata.Step) bool { return !s.Unset || !errors.Is(draft.Unset(s.Path), ErrNotSet) }
+	return err == nil && r.Replacement == nil && !slices.ContainsFunc(r.Steps, hasEffect)
 }
 
 // OtherRoutesError means that a change would overwrite routes that its sender does not know.

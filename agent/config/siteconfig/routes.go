@@ -6,7 +6,6 @@ import (
 
 	"cistern/agent/config"
 	"cistern/bridge/mqtt/topicmap"
-	"cistern/gossip/base/fault"
 )
 
 // routesOption is the path of [[mqtt.route]]. RoutePrefix and a filter are the path of one route.
@@ -74,11 +73,7 @@ func (r Routes) With(more Routes) Routes {
 	return r
 }
 
-// Without returns r without the route for a filter, or [fault.NotFound].
-func (r Routes) Without(filter string) (Routes, error) {
-	i := r.index(filter)
-	if i < 0 {
-		return nil, fault.NotFound.Errorf("there is no route with the filter %q", filter)
-	}
-	return slices.Delete(slices.Clone(r), i, i+1), nil
+// Without returns r without the route for a filter, if it has one.
+func (r Routes) Without(filter string) Routes {
+	return slices.DeleteFunc(slices.Clone(r), func(route any) bool { return filterOf(route) == filter })
 }

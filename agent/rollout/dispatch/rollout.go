@@ -10,7 +10,6 @@ import (
 
 	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
-	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/userlist"
 	"cistern/gossip/base/retry"
 )
@@ -34,7 +33,7 @@ type Rollout struct {
 	// OnSent and OnDone are called for each wave.
 	OnSent, OnDone func(wave []*Site)
 
-	Revision int64 // set by Run
+	Revision int64 // a Unix time, set by Run
 }
 
 // Reasons for which [Rollout.Run] has not sent a change to all sites.
@@ -55,7 +54,8 @@ const (
 
 // Run sends the requests. It returns the reason if it has stopped early, which may be the context's error. The results are in Sites.
 func (r *Rollout) Run(ctx context.Context) error {
-	if err := r.chooseRevision(ctx); err != nil {
+	r.Revision = time.Now().Unix() + 1
+	if err := retry.Sleep(ctx, time.Until(time.Unix(r.Revision, 0))); err != nil { // so that the next change gets a higher one
 		return err
 	}
 	for _, s := range r.Sites { // they may have had an earlier request
@@ -128,27 +128,6 @@ func count(sites []*Site, state string) (n int) {
 	}
 	return n
 }
-
-// chooseRevision sets the revision, which is a Unix time. It waits up to a second for that time, so that the next change gets a
-// higher one. If another operator's clock is ahead, it follows the sites' reports.
-func (r *Rollout) chooseRevision(ctx context.Context) error {
-	now := time.Now()
-	r.Revision = now.Unix() + 1
-	if err := retry.Sleep(ctx, time.Until(time.Unix(r.Revision, 0))); err != nil {
-		return err
-	}
-	for _, s := range r.Sites {
-		for _, o := range slices.Concat(s.Report.Config, s.Report.Users) {
-			if o.Revision >= r.Revision && operator.CheckRevision(uint64(o.Revision), now.Add(-maxSkewMargin)) == nil {
-				r.Revision = o.Revision + 1
-			}
-		}
-	}
-	return nil
-}
-
-// maxSkewMargin keeps the revision well within what a site accepts, whatever a forged report claims.
-const maxSkewMargin = 12 * time.Hour
 
 // runWave sends the request to some sites, and waits for their decisions. It waits for offline sites only if asked to.
 func (r *Rollout) runWave(ctx context.Context, wave []*Site, awaitsOffline bool) {

@@ -83,7 +83,7 @@ func (s *Site) await(ctx context.Context, r *Rollout, patience time.Duration) {
 	}()
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
-	for {
+	for hasRolledOut := false; ; {
 		select {
 		case <-ctx.Done():
 			return
@@ -93,14 +93,15 @@ func (s *Site) await(ctx context.Context, r *Rollout, patience time.Duration) {
 		case <-tick.C:
 			s.noteReport(ctx, r)
 		}
-		// Only the receipt has the details, so it gets the time that it needs unless a config change has succeeded.
-		lacksDetails := receipts != nil && (r.ToUsers || s.Response.State == configdata.NotAllowed)
+		// Only the receipt has the details of a request that has ended without a rollout.
+		lacksDetails := receipts != nil && !hasRolledOut
 		switch s.Response.State {
 		case "":
 			if receipts == nil && time.Since(start) >= r.Wait {
 				return
 			}
 		case configdata.RollingOut:
+			hasRolledOut = true
 			if s.reports == nil || time.Since(start) >= patience {
 				return
 			}
