@@ -58,6 +58,11 @@ func (p *peers) WasOutOfTouch(since time.Time) bool {
 
 func (p *peers) IsCutOff() bool { return p.site.Replicas.IsCutOff() }
 
+func (p *peers) HasGrownSinceLapse(id metadata.PartitionID) bool {
+	end, beforeLapse := p.site.Replicas.SeenEnd(id)
+	return end > beforeLapse
+}
+
 func (p *peers) IsAvailable(id metadata.PartitionID) bool {
 	stream, ok := p.site.Stream(id.Stream)
 	return !ok || p.site.Forward.CheckAvailable(id, stream.Acks) == nil

@@ -59,14 +59,16 @@ type setup struct {
 type fakeSite struct {
 	wasDisconnected bool
 	isCutOff        bool
+	hasGrown        bool
 	availableAt     time.Time
 }
 
-func (s fakeSite) WasOutOfTouch(time.Time) bool          { return s.wasDisconnected }
-func (s fakeSite) IsCutOff() bool                        { return s.isCutOff }
-func (s fakeSite) IsAvailable(metadata.PartitionID) bool { return !time.Now().Before(s.availableAt) }
-func (fakeSite) Relay([]record.Unstored)                 {}
-func (fakeSite) TrackVIP(netip.AddrPort, uint16, bool)   {}
+func (s fakeSite) WasOutOfTouch(time.Time) bool                 { return s.wasDisconnected }
+func (s fakeSite) HasGrownSinceLapse(metadata.PartitionID) bool { return s.hasGrown }
+func (s fakeSite) IsCutOff() bool                               { return s.isCutOff }
+func (s fakeSite) IsAvailable(metadata.PartitionID) bool        { return !time.Now().Before(s.availableAt) }
+func (fakeSite) Relay([]record.Unstored)                        {}
+func (fakeSite) TrackVIP(netip.AddrPort, uint16, bool)          {}
 
 // start starts a server, and stops it at the end of the test.
 func start(t testing.TB, change ...func(*setup)) *gateway {

@@ -108,6 +108,8 @@ type Site interface {
 	WasOutOfTouch(since time.Time) bool
 	// IsCutOff reports whether this gateway has lost the majority of its site.
 	IsCutOff() bool
+	// HasGrownSinceLapse reports whether this gateway's replica of a partition has got records since it was last found out of touch.
+	HasGrownSinceLapse(metadata.PartitionID) bool
 	// IsAvailable reports whether a partition has the leader and replicas that it needs to acknowledge records.
 	IsAvailable(metadata.PartitionID) bool
 	// Relay passes messages that a full disk has rejected to their [Server.DeliverUnstored].

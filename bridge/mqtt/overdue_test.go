@@ -3,6 +3,7 @@ package mqtt
 import (
 	"net"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"cistern/bridge/mqtt/packet"
@@ -83,5 +84,30 @@ func TestOverdueLastsUntilClientPauses(t *testing.T) {
 		if isOverdue := c.clock.overdueReads > 0; isOverdue != hasMore {
 			t.Errorf("more in the socket=%t: got overdue=%t", hasMore, isOverdue)
 		}
+	}
+}
+
+// An overdue QoS 0 message reaches subscribers early only if they can't have a newer value from the site.
+func TestOverdueMessageAfterShortCut(t *testing.T) {
+	for name, tc := range map[string]struct {
+		site            fakeSite
+		retain, isEarly bool
+	}{
+		"the cut has ended":             {fakeSite{}, true, false},
+		"the cut goes on":               {fakeSite{isCutOff: true}, true, true},
+		"only replication has resumed":  {fakeSite{isCutOff: true, hasGrown: true}, true, false},
+		"the same, for a plain message": {fakeSite{isCutOff: true, hasGrown: true}, false, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			tc.site.wasDisconnected = true
+			g := start(t, inMemory, func(c *setup) { c.Site = tc.site })
+			dashboard, machine := g.connect(packet.V311, "dashboard"), g.connect(packet.V311, "machine")
+			dashboard.subscribe("state", 0)
+			time.Sleep(3 * time.Second)
+			machine.publish("state", 0, 0, func(p *packet.Publish) { p.Retain = tc.retain })
+			if got := dashboard.messages(); (len(got) > 0) != tc.isEarly {
+				t.Errorf("%s: got %q before the commit, want a message: %t", name, got, tc.isEarly)
+			}
+		})
 	}
 }

@@ -334,14 +334,23 @@ func (c *conn) publishEarly(d *destination, r *batch.Record) {
 	// QoS 1 and 2 messages wait for their commit, so this one could overtake any that the client has published since
 	// the topic's last QoS 0 message. The fan-out then holds it back, and subscribers get it from the log.
 	mayOvertake := d.reliableBefore != c.reliableCount
-	// What arrives late from a cut that has ended may be older than what subscribers have received from the site since.
-	site := c.s.config.Site
-	if c.clock.overdueReads > 0 && site != nil && !site.IsCutOff() {
+	if c.clock.overdueReads > 0 && c.s.mayBeOvertaken(d.partition, r) {
 		c.s.fanout.HoldForLog(d.partition, d.topic, r)
 	} else {
 		c.s.fanout.PublishEarly(d.partition, d.topic, r, mayOvertake)
 	}
 	d.reliableBefore = c.reliableCount
+}
+
+// mayBeOvertaken reports whether a record that arrives late may be older than what subscribers have received from the site since.
+// That is so once a cut has ended. Replication can resume before the failure detector notices that, which matters for
+// a retained message, since subscribers would keep its value.
+func (s *Server) mayBeOvertaken(p metadata.PartitionID, r *batch.Record) bool {
+	site := s.config.Site
+	if site == nil {
+		return false
+	}
+	return !site.IsCutOff() || (r.IsRetained() && site.HasGrownSinceLapse(p))
 }
 
 // store passes p's record to the Appender, and watches it if the disk may be full. It returns an error if the record
