@@ -56,18 +56,21 @@ func TestConfigViaUpstreamIsCommitted(t *testing.T) {
 	g.stop()
 	g.write("rules", "topic readwrite a/#\n")
 	g.try(setViaUpstream + "mqtt.acl_file=rules mqtt.max_keep_alive=1h --wait 1ms").wantExit(exitPending).
-		wantStdout(`(?s)\ADevices will be disconnected.*\.\nrevision \d+ was sent to Kafka\n\z`).wantStderr(`\Acistern: plant-7 has not responded yet\nhint: the site fetches`)
+		wantStdout(`(?s)\AChanges at plant-7:\n\+mqtt.acl_file = .*offline since .*Devices will be disconnected.*\.\nrevision \d+ was sent to Kafka, as mqtt.acl_file-\w{6}\n\z`).
+		wantStderr(`\Acistern: plant-7 has not responded yet\nhint: the site fetches`)
 	g.run(setViaUpstream + "log.level=debug --wait 0").
-		wantStdout("\\Arevision \\d+ was sent to Kafka\n`cistern fleet --site plant-7` shows the result\n\\z").wantStderr(`\A\z`)
+		wantStdout("without its directory\nrevision \\d+ was sent to Kafka, as \\S+\n`cistern fleet --site plant-7` shows the result\n\\z").wantStderr(`\A\z`)
 	g.start()
 	g.awaitOutput("config show --site-only", `level = 'debug' \[mqtt\] acl_file = 'rules'`)
 	g.awaitReport("committed")
 
 	g.try(setViaUpstream + "downlink.topic=other").wantExit(exitRejected).
-		wantStderr("the command is rejected: downlink.topic can't be changed through Kafka")
-	g.awaitReport("rejected: downlink.topic")
+		wantStderr("is rejected: downlink.topic can't be changed through Kafka")
+	g.awaitReport(`rejected \S+: downlink.topic`)
 	g.try(setViaUpstream + "log.level=warn --gateway 10.0.0.1").wantExit(exitUsage).wantStderr("mutually exclusive")
-	g.try("config set log.level=warn --site plant-9").wantExit(exitUsage).wantStderr("--site needs --via-kafka")
+	g.try("config set log.level=warn --site plant-9").wantExit(exitUsage).wantStderr(`no card for a site "plant-9"`)
+	g.try(setViaUpstream + "log.level=warn --site plant-7 --site plant-9 --wait 0").wantExit(exitUsage).wantStderr("in waves")
+	g.try("config unset --via-kafka --config cistern.toml log.levle").wantExit(exitRejected).wantStderr("log.levle is not in the site config")
 
 	g.run("config unset log.level") // direct changes still work afterwards
 }
@@ -76,6 +79,6 @@ func TestConfigThatBreaksUplinkIsRolledBack(t *testing.T) {
 	t.Parallel()
 	g := startRemoteSite(t)
 	g.run(setViaUpstream + "uplink.kafka.brokers=[127.0.0.1:1] --timeout 5s --wait 0")
-	g.awaitReport("rolled back: .*after 5s (the upstream is reached by 0 gateways|no gateway reads commands|.* did not run it)") // the latter on a busy machine
+	g.awaitReport(`rolled back \S+: .*after 5s (the upstream is reached by 0 gateways|no gateway reads commands|.* did not run it)`) // the latter on a busy machine
 	g.try("send --config cistern.toml door/open", "").wantExit(exitRejected).wantStdout("rejected at plant-7")
 }
