@@ -19,6 +19,7 @@ import (
 const (
 	trickleRate  = 10              // readings per second
 	billedSpan   = 8 * time.Minute // a multiple of the interval between status reports
+	settleTime   = 45 * time.Second
 	month        = 30 * 24 * time.Hour
 	radioBacklog = 300_000 // readings; more than all windows can carry
 )
@@ -53,6 +54,12 @@ var radioScenarios = []radioScenario{{
 	link:    rig.LTE, measure: (*radioCell).idle,
 	senders: []sender{standalone, threeNodes, toMQTT, franzGo, mosquittoBridge},
 	figure:  "MB a month", goal: atMost(40),
+}, {
+	name: "managed", caption: "No readings after the first, on LTE, with TLS, SCRAM and [downlink].",
+	columns: []string{"MB a month", "with eight changes in each report"},
+	link:    rig.LTE, measure: (*radioCell).idleCard,
+	senders: []sender{card, deniedCard},
+	figure:  "MB a month", goal: atMost(60),
 }, {
 	name: "windows", caption: "A backlog on satellite, with 30 s of coverage after every 100 s without.",
 	columns: []string{"first record after, s", "useful % of each window", "records per window"},
@@ -123,6 +130,9 @@ func (p *plan) chooseRadioCells() (cells []*radioCell, err error) {
 	var all []string
 	for _, scenario := range radioScenarios {
 		for _, sender := range scenario.senders {
+			if sender.isCard() && p.standin { // it has no listener with TLS
+				continue
+			}
 			c := &radioCell{plan: p, scenario: scenario, sender: sender, siteName: fmt.Sprint("site-", len(all))}
 			all = append(all, c.String())
 			if p.rows == nil || p.rows.MatchString(c.String()) {
@@ -137,7 +147,7 @@ func (p *plan) chooseRadioCells() (cells []*radioCell, err error) {
 }
 
 func (c *radioCell) trickle(ctx context.Context) (radioResult, error) {
-	perSecond, messages, err := c.bill(ctx, trickleRate)
+	perSecond, messages, err := c.bill(ctx, trickleRate, settleTime, billedSpan)
 	if err != nil {
 		return radioResult{}, err
 	}
@@ -147,7 +157,7 @@ func (c *radioCell) trickle(ctx context.Context) (radioResult, error) {
 }
 
 func (c *radioCell) idle(ctx context.Context) (radioResult, error) {
-	perSecond, _, err := c.bill(ctx, 0)
+	perSecond, _, err := c.bill(ctx, 0, settleTime, billedSpan)
 	return radioResult{figure: monthlyMB(perSecond), columns: []any{tenths(monthlyMB(perSecond))}}, err
 }
 
@@ -155,9 +165,9 @@ func monthlyMB(bytesPerSecond float64) float64 { return bytesPerSecond * month.S
 
 // bill publishes rate readings per second. It returns the IP bytes per second in both directions and the messages,
 // both without the time that the sender gets to settle.
-func (c *radioCell) bill(ctx context.Context, rate int) (perSecond float64, messages []*message, err error) {
-	settle := fullOrQuick(c.plan, 45*time.Second, time.Second)
-	span := fullOrQuick(c.plan, billedSpan, 3*time.Second)
+func (c *radioCell) bill(ctx context.Context, rate int, fullSettle, fullSpan time.Duration) (perSecond float64, messages []*message, err error) {
+	settle := fullOrQuick(c.plan, fullSettle, time.Second)
+	span := fullOrQuick(c.plan, fullSpan, 3*time.Second)
 	for _, phase := range []time.Duration{settle, span} {
 		messages = c.replay.next(rate * int(phase/time.Second))
 		start := time.Now()

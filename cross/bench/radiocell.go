@@ -24,12 +24,15 @@ const (
 	manyPartitions  sender = "Cistern, 12 partitions"
 	threeNodes      sender = "Cistern, three nodes"
 	oldBacklog      sender = "Cistern, old backlog"
+	card            sender = "Cistern, card"
+	deniedCard      sender = "Cistern, card without permission"
 	toMQTT          sender = "Cistern, MQTT upstream"
 	franzGo         sender = "franz-go"
 	mosquittoBridge sender = "Mosquitto bridge"
 )
 
 func (s sender) isPeer() bool   { return s == franzGo || s == mosquittoBridge }
+func (s sender) isCard() bool   { return s == card || s == deniedCard }
 func (s sender) usesMQTT() bool { return s == toMQTT || s == mosquittoBridge }
 
 // The Kafka topic of the sender manyPartitions.
@@ -45,6 +48,7 @@ type radioCell struct {
 	scenario radioScenario
 	sender   sender
 	siteName string // identifies the cell's records in the shared topic
+	config   string // added to that of a standalone gateway
 	radio    *rig.Radio
 
 	result     radioResult
@@ -113,10 +117,19 @@ func (c *radioCell) run(ctx context.Context) (err error) {
 
 // start connects the far end to the upstream, starts the sender, and sends one reading end to end.
 func (c *radioCell) start(ctx context.Context) (err error) {
-	if c.dir, err = os.MkdirTemp(c.plan.ramDir, ""); err != nil {
+	parent := c.plan.ramDir
+	if c.sender.isCard() { // each report would have a warning about a data directory in memory
+		parent = c.plan.dir
+	}
+	if c.dir, err = os.MkdirTemp(parent, ""); err != nil {
 		return err
 	}
 	c.upstream = c.plan.kafka.address
+	advertised := c.plan.kafka.advertised
+	if c.sender.isCard() {
+		c.upstream = c.plan.kafka.secure.address
+		advertised = c.plan.kafka.secure.advertised
+	}
 	if c.sender.usesMQTT() {
 		if c.upstream, err = (mqttCase{inflight: defaultInflight}).startMosquitto(ctx, &c.cell, ""); err != nil {
 			return err
@@ -125,12 +138,17 @@ func (c *radioCell) start(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	l, err := c.radio.Listen(ctx, c.plan.kafka.advertised)
+	l, err := c.radio.Listen(ctx, advertised)
 	if err != nil {
 		return err
 	}
 	c.uplink = rig.NewUplinkOn(l)
 	c.uplink.Restore(c.upstream)
+	if c.sender.isCard() {
+		if c.config, err = c.prepareCard(ctx); err != nil {
+			return err
+		}
+	}
 	if c.sender == oldBacklog {
 		return nil // it can only start when its backlog is stored
 	}
@@ -168,7 +186,7 @@ func (c *radioCell) startGateways(ctx context.Context) (address string, err erro
 		}
 		return c.site.Gateway.Address, nil
 	}
-	config := ""
+	config := c.config
 	if c.sender == manyPartitions {
 		config = fmt.Sprintf("[[stream]]\nname = %q\npartitions = %d\n[[mqtt.route]]\nfilter = \"shop/#\"\nstream = %[1]q\n", wideTopic, widePartitions)
 	}

@@ -35,8 +35,9 @@ const (
 
 // kafkaUpstream is the Kafka broker that all cells use.
 type kafkaUpstream struct {
-	address    string // direct address, bypassing the link
-	advertised string // address on which the current cell's uplink listens
+	address    string         // direct address, bypassing the link
+	advertised string         // address on which the current cell's uplink listens
+	secure     secureListener // only with Apache Kafka
 	kill       func()
 }
 
@@ -65,10 +66,16 @@ func (k *kafkaUpstream) startApache(ctx context.Context, dir string) error {
 	if err != nil {
 		return fmt.Errorf("%w; ARGS=-standin runs without Apache Kafka", err)
 	}
-	properties := map[string]string{"advertised.listeners": "PLAINTEXT://" + k.advertised}
-	maps.Copy(properties, apachekafka.LongSessions)
-	broker, err := apachekafka.NewBroker(ctx, libs, apachekafka.Options{Dir: dir, Properties: properties})
+	broker, err := apachekafka.NewBroker(ctx, libs, apachekafka.Options{Dir: dir})
 	if err != nil {
+		return err
+	}
+	properties, err := k.secure.open(dir, broker.Listeners(), k.advertised)
+	if err != nil {
+		return err
+	}
+	maps.Copy(properties, apachekafka.LongSessions)
+	if err := broker.SetProperties(properties); err != nil {
 		return err
 	}
 	k.address = broker.Addr()

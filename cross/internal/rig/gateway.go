@@ -99,6 +99,9 @@ func (g *Gateway) Set(table, key string, value any) error {
 	}
 	header := "[" + table + "]\n"
 	changed := strings.Replace(string(text), header, fmt.Sprintf("%s%s = %#v\n", header, key, value), 1)
+	if table == "gateway" && key == "site" {
+		changed = strings.Replace(changed, fmt.Sprintf("site = %q\n\n", CommandSite), "\n", 1) // see NewGatewayAt
+	}
 	return os.WriteFile(g.ConfigFile(), []byte(changed), 0o644)
 }
 
