@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -83,10 +82,19 @@ func (w *workstation) exec(dir, program string, args ...string) result {
 	c.Dir, c.Stdout, c.Stderr = dir, &stdout, &stderr
 	c.Env = []string{"HOME=" + w.home, "PATH=" + w.path("tools") + ":" + os.Getenv("PATH")}
 	start := time.Now()
-	if err := c.Run(); c.ProcessState == nil {
-		w.t.Fatal(err)
+	must(w.t, c.Start())
+	exited := make(chan error, 1)
+	go func() { exited <- c.Wait() }()
+	var peak int64 // the maximum in its rusage would include this process, from before the exec
+	for {
+		select {
+		case <-exited:
+			return result{stdout.String(), stderr.String(), c.ProcessState.ExitCode(), time.Since(start), peak}
+		case <-time.After(5 * time.Millisecond):
+			usage, _ := rig.UsageOf(c.Process.Pid) // it may just have exited
+			peak = max(peak, usage.PeakRSS)
+		}
 	}
-	return result{stdout.String(), stderr.String(), c.ProcessState.ExitCode(), time.Since(start), c.ProcessState.SysUsage().(*syscall.Rusage).Maxrss << 10}
 }
 
 // run runs a command line of cistern, and checks its exit status.
