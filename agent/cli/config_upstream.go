@@ -55,15 +55,15 @@ func (cmd configCommand) sendConfig(c *cobra.Command, flags *rolloutFlags, wait 
 			return err
 		}
 	}
-	r := &dispatch.Rollout{Wait: wait, Timeout: flags.timeout}
+	r := &dispatch.Rollout{Label: label, Wait: wait, Timeout: flags.timeout}
 	r.Seal = func(s *dispatch.Site) ([]byte, error) {
 		requests[s].Revision = r.Revision
 		return requests[s].Seal(sites.operator, s.Key)
 	}
 	r.Record = func(s *dispatch.Site) error {
-		return s.Dir.Record(requests[s].Effect(), configdata.Outcome{Revision: r.Revision, Label: label})
+		return s.Dir.Record(requests[s].Effect(), r.Sent())
 	}
-	if err := sites.run(c, out, r, label); err != nil {
+	if err := sites.run(c, out, r); err != nil {
 		return err
 	}
 	if !slices.ContainsFunc(sites.all, func(s *dispatch.Site) bool { return !s.Response.WasNotSet }) {

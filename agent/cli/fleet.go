@@ -155,7 +155,7 @@ func settleDirs(w io.Writer, sites []namedSite, v *fleet.View) {
 		}
 		failed, err := s.dir.Settle(v.Changes(s.name))
 		for _, o := range failed {
-			notes.Add(s.name, describeUndone(o))
+			notes.Add(s.name, sitedir.Describe(o))
 		}
 		if err != nil {
 			notes.Add(s.name, "warning: its directory can't be brought up to date: "+err.Error())

@@ -153,9 +153,10 @@ func describeUserChange(exists, removes bool) string {
 	return "adds"
 }
 
-// mayHaveUsers reports whether a site may have at least a part of the last request. A site that names users has changed the others.
+// mayHaveUsers reports whether a site may have at least a part of the last request. Only its receipt tells that it has rejected all.
 func mayHaveUsers(s *dispatch.Site) bool {
-	return s.IsSent && (!s.Response.HasFailed() || len(s.Response.Skipped) > 0)
+	hasRejectedAll := s.HasReceipt && s.Response.HasFailed() && len(s.Response.Skipped) == 0
+	return s.IsSent && !hasRejectedAll
 }
 
 // send sends one request to each site, and repeats it in the directories.
@@ -167,7 +168,7 @@ func (t *kafkaTarget) send(names []string, hashes map[string]string, label strin
 			changes[s][name] = t.withKnownTopics(s, name, hashes[name])
 		}
 	}
-	r := &dispatch.Rollout{ToUsers: true, Wait: t.flags.viaKafka.wait}
+	r := &dispatch.Rollout{Label: label, ToUsers: true, Wait: t.flags.viaKafka.wait}
 	r.Seal = func(s *dispatch.Site) ([]byte, error) {
 		request := &userlist.Request{Label: label, SetsTopics: t.setsTopics}
 		for _, name := range names {
@@ -180,12 +181,12 @@ func (t *kafkaTarget) send(names []string, hashes map[string]string, label strin
 		return sealed, nil
 	}
 	r.Record = func(s *dispatch.Site) error {
-		return s.Dir.AwaitUsers(configdata.Outcome{Revision: r.Revision, Label: label})
+		return s.Dir.AwaitUsers(r.Sent())
 	}
 	// A later card must not have a revoked password, whatever becomes of the request. But `user add --list` skips the devices
 	// that the directory has, so it must not get those that the site has rejected.
 	t.record(changes, func(_ *dispatch.Site, name string) bool { return hashes[name] == userlist.Removed })
-	err := t.sites.run(t.c, t.c.ErrOrStderr(), r, label)
+	err := t.sites.run(t.c, t.c.ErrOrStderr(), r)
 	t.record(changes, func(s *dispatch.Site, name string) bool {
 		return hashes[name] != userlist.Removed && mayHaveUsers(s) && !slices.Contains(s.Response.Skipped, name)
 	})

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/admin/sitedir"
 	"cistern/agent/config/configdata"
 	"cistern/agent/rollout/dispatch"
 	"cistern/gossip/base/human"
@@ -20,15 +21,11 @@ func (k *kafkaSites) follow(c *cobra.Command) (stop func()) {
 	var notes human.Groups
 	for _, s := range k.all {
 		for _, o := range s.Undone {
-			notes.Add(s.Name(), describeUndone(o))
+			notes.Add(s.Name(), sitedir.Describe(o))
 		}
 	}
 	printGroups(c.ErrOrStderr(), &notes)
 	return stop
-}
-
-func describeUndone(o configdata.Outcome) string {
-	return fmt.Sprintf("the earlier change %s was %s: %s", o.Label, o.State, human.OneLine(o.Reason))
 }
 
 // printGroups prints each message once, after the names of its sites.
@@ -43,14 +40,14 @@ func (k *kafkaSites) confirm(c *cobra.Command) error {
 }
 
 // run sends a change, and prints its progress to w. The error says how far it has come.
-func (k *kafkaSites) run(c *cobra.Command, w io.Writer, r *dispatch.Rollout, label string) error {
+func (k *kafkaSites) run(c *cobra.Command, w io.Writer, r *dispatch.Rollout) error {
 	r.Sites = k.all
 	isSingle := len(k.all) == 1 && k.unusable == nil
 	r.OnSent = func(wave []*dispatch.Site) {
 		switch sent := namesOf(wave, func(s *dispatch.Site) bool { return s.IsSent }); {
 		case len(sent) == 0:
 		case isSingle:
-			writeLine(w, "revision %d was sent to Kafka, as %s", r.Revision, label)
+			writeLine(w, "revision %d was sent to Kafka, as %s", r.Revision, r.Label)
 		default:
 			writeLine(w, "revision %d was sent to %s", r.Revision, human.Names(sent))
 		}
@@ -73,7 +70,7 @@ func (k *kafkaSites) run(c *cobra.Command, w io.Writer, r *dispatch.Rollout, lab
 	if isSingle {
 		return cmp.Or(stopped, singleResult(w, r))
 	}
-	return k.summarize(w, label, stopped, r.Wait > 0)
+	return k.summarize(w, r.Label, stopped, r.Wait > 0)
 }
 
 func namesOf(sites []*dispatch.Site, selects func(*dispatch.Site) bool) (names []string) {

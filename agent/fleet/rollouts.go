@@ -18,7 +18,7 @@ type Rollout struct {
 	ToUsers bool           `json:"to_users,omitempty"` // it changes users, and not the site config
 	Text    string         `json:"text"`               // the number of sites in each state, such as "38 committed, 2 waiting"
 	Groups  []RolloutGroup `json:"groups"`             // failures first, the most frequent reason first
-	// MoreFailures is the number of sites in the groups that Shorten omitted.
+	// MoreFailures is the number of sites in the groups that Shortened omitted.
 	MoreFailures int `json:"more_failures,omitempty"`
 }
 
@@ -27,7 +27,7 @@ type RolloutGroup struct {
 	State  string   `json:"state"`            // rolled back, rejected, waiting, rolling out, unknown, not reported or committed
 	Reason string   `json:"reason,omitempty"` // why it was rolled back or rejected
 	Count  int      `json:"count"`
-	Sites  []string `json:"sites"` // sorted; fewer than Count after Shorten
+	Sites  []string `json:"sites"` // sorted; fewer than Count after Shortened
 }
 
 // States of a RolloutGroup, besides those of a configdata.Outcome.
@@ -39,11 +39,6 @@ const (
 
 // rolloutStates is the order of Rollout.Groups.
 var rolloutStates = []string{configdata.RolledBack, configdata.NotAllowed, Waiting, configdata.RollingOut, Unknown, NotReported, configdata.Committed}
-
-// HasFailed reports whether the group's sites have rolled the change back, or rejected it.
-func (g *RolloutGroup) HasFailed() bool {
-	return g.State == configdata.RolledBack || g.State == configdata.NotAllowed
-}
 
 // IsAwaited reports whether any site is waiting for the change.
 func (r *Rollout) IsAwaited() bool {
@@ -248,7 +243,7 @@ func (r *Rollout) Shortened(maxFailures, maxSites int) Rollout {
 	short := *r
 	short.Groups = nil
 	for i, g := range r.Groups {
-		if g.HasFailed() && i >= maxFailures {
+		if (configdata.Outcome{State: g.State}).HasFailed() && i >= maxFailures {
 			short.MoreFailures += g.Count
 			continue
 		}

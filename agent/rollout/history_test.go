@@ -64,4 +64,5 @@ func TestNeedlessUnsetIsCommitted(t *testing.T) {
 	s.submit(unset(1, "log.level", "mqtt.acl_file"), "mqtt.acl_file is not in the site config")
 	s.commit(unset(2, "log.level"))
 	s.submit(unset(3, "log.level"), `"state":"committed","was_not_set":true`)
+	s.submit(s.request(3, "log.level", "debug"), "it is an old request") // so is a replay of the unset
 }

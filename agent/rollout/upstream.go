@@ -70,7 +70,7 @@ func (s *SiteConfig) changeConfig(ctx context.Context, plain []byte, record *aud
 		record.Result = audit.Repeated
 		response.State = configdata.Committed
 		response.WasNotSet = true
-		return response, s.rememberChange(ctx, site, response.Outcome)
+		return response, s.endWithoutRollout(ctx, site, o, response.Outcome, err)
 	}
 	if err == nil && !o.Force {
 		before, err = s.observe(ctx, site, d)
@@ -97,11 +97,17 @@ func (s *SiteConfig) reject(ctx context.Context, site *configdata.Site, o *sitec
 	if stale, ok := errors.AsType[*siteconfig.OtherRoutesError](reason); ok {
 		response.Detail = "it has mqtt.route = " + stale.Routes
 	}
-	value, _ := json.Marshal(rejection{o.Change, reason.Error()}) // cannot fail: only strings and numbers
-	if err := errors.Join(s.rememberChange(ctx, site, response.Outcome), s.table.Put(ctx, keyRejected, value)); err != nil {
+	if err := s.endWithoutRollout(ctx, site, o, response.Outcome, reason); err != nil {
 		return response, errors.Join(reason, err)
 	}
 	return response, nil
+}
+
+// endWithoutRollout stores the outcome of a change that is not proposed. A replay of it then has no effect, whatever the site
+// config is by that time.
+func (s *SiteConfig) endWithoutRollout(ctx context.Context, site *configdata.Site, o *siteconfig.ChangeRequest, outcome configdata.Outcome, reason error) error {
+	value, _ := json.Marshal(rejection{o.Change, reason.Error()}) // cannot fail: only strings and numbers
+	return errors.Join(s.table.Put(ctx, keyRejected, value), s.rememberChange(ctx, site, outcome))
 }
 
 // lastRejection returns the last rejection, or the zero value.

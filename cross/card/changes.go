@@ -29,7 +29,7 @@ func (c *command) settleChanges() error {
 		dispatch.Follow(ctx, []*dispatch.Site{site})()
 	}
 	for _, o := range site.Undone {
-		c.printf("The change %s was %s: %s\n", o.Label, o.State, human.Printable(human.OneLine(o.Reason)))
+		c.printf("%s: %s\n", dir.Name(), human.Printable(sitedir.Describe(o)))
 	}
 	for _, sent := range sitedir.Waiting(c.site.dir) {
 		c.printf("This card gets the change %s, although the site is not known to have committed it.\n", sent.Label)

@@ -2,11 +2,11 @@ package sitedir
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -36,10 +36,7 @@ type planner struct {
 // plan works out the patch for an effect. It only reads.
 func (d *Dir) plan(e siteconfig.Effect, s *state) (p *planner, err error) {
 	p = &planner{dir: d, effect: e, patch: patch{Options: options{}, Files: map[string][]byte{}}}
-	if p.text, err = p.read(config.MainFile); err != nil {
-		return nil, err
-	}
-	if p.current, err = readOptions(p.text); err != nil {
+	if p.text, p.current, err = d.readConfig(); err != nil {
 		return nil, err
 	}
 	for path, o := range s.Overrides {
@@ -68,6 +65,17 @@ func (d *Dir) plan(e siteconfig.Effect, s *state) (p *planner, err error) {
 	return p, nil
 }
 
+// readConfig returns the text of the directory's config and its options, which are empty if d is nil.
+func (d *Dir) readConfig() (text []byte, all options, err error) {
+	if d != nil {
+		if text, err = d.read(config.MainFile); err != nil {
+			return nil, nil, err
+		}
+	}
+	all, err = readOptions(text)
+	return text, all, err
+}
+
 func (p *planner) read(name string) ([]byte, error) {
 	if content, isPlanned := p.patch.Files[name]; isPlanned || p.dir == nil {
 		return content, nil
@@ -86,6 +94,9 @@ func (p *planner) placeFile(option, name string) (string, error) {
 	if p.mayOverwrite(option, own) && file.Content != nil {
 		p.patch.Files[own] = file.Content
 		return own, nil
+	}
+	if secretOption.MatchString(option) && !ignoredName.MatchString(name) {
+		name += ".password"
 	}
 	for n, candidate := 2, name; ; n, candidate = n+1, fmt.Sprintf("%d-%s", n, name) {
 		content, err := p.read(candidate)
@@ -106,6 +117,12 @@ func (p *planner) placeFile(option, name string) (string, error) {
 	}
 }
 
+// A secret must get a name that the .gitignore of a site's directory covers.
+var (
+	secretOption = regexp.MustCompile(`(password|key|token|credentials)_file$`)
+	ignoredName  = regexp.MustCompile(`password|\.key$`)
+)
+
 // maxCopies limits the search for a file name.
 const maxCopies = 1000
 
@@ -124,11 +141,7 @@ func (p *planner) mayOverwrite(option, name string) bool {
 
 // apply writes a patch, and returns the one that undoes it. It notes the previous values in s.
 func (d *Dir) apply(p patch, s *state) (undo patch, err error) {
-	text, err := d.read(config.MainFile)
-	if err != nil {
-		return undo, err
-	}
-	current, err := readOptions(text)
+	text, current, err := d.readConfig()
 	if err != nil {
 		return undo, err
 	}
@@ -155,7 +168,7 @@ func (d *Dir) apply(p patch, s *state) (undo patch, err error) {
 	err = d.write(config.MainFile, text, edited)
 	for _, name := range obsolete {
 		if err == nil && !bytes.Contains(edited, []byte(name+`"`)) {
-			err = errors.Join(err, os.Remove(d.file(name)))
+			err = os.Remove(d.file(name))
 		}
 	}
 	return undo, err

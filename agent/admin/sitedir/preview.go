@@ -23,10 +23,7 @@ type Preview struct {
 
 // Routes returns the routes in the directory. d may be nil.
 func (d *Dir) Routes() (siteconfig.Routes, error) {
-	if d == nil {
-		return nil, nil
-	}
-	text, err := d.read(config.MainFile)
+	text, _, err := d.readConfig()
 	return siteconfig.RoutesOf(layersOf(text)), err
 }
 
@@ -82,6 +79,9 @@ func (p *planner) diff() (string, error) {
 	}
 	for _, path := range p.effect.Unset {
 		fmt.Fprintf(&b, " %s follows the local config again\n", path)
+		if config.IsFileOption(path) {
+			b.WriteString(" that is the file on the cards, without what you have changed since they were made\n")
+		}
 	}
 	if p.effect.Replaces {
 		b.WriteString(" all other options follow the local config again\n")

@@ -229,6 +229,18 @@ func TestLateOutcomes(t *testing.T) {
 	}
 }
 
+// The reports list only later changes, or another operator's from the same second.
+func TestUnknownOutcomeIsReported(t *testing.T) {
+	for _, later := range []int64{0, 1} {
+		d := newDir(t, cardConfig)
+		r := d.send("set log.level=warn")
+		got, err := d.Settle([]configdata.Outcome{{Revision: r.Revision + later, Label: "other", State: configdata.Committed}}, nil)
+		if err != nil || len(got) != 1 || !strings.Contains(Describe(got[0]), "don't tell") {
+			t.Errorf("got %+v and %v, want the change with an unknown outcome", got, err)
+		}
+	}
+}
+
 func TestRollbackKeepsEditsByHand(t *testing.T) {
 	d := newDir(t, cardConfig)
 	acl, keepAlive := d.send("set mqtt.acl_file=<topic b"), d.send("set mqtt.max_keep_alive=2h")
@@ -247,8 +259,8 @@ func TestPasswordFileIsNotOverwritten(t *testing.T) {
 	d := newDir(t, cardConfig)
 	d.end(d.send("set mqtt.password_file=<# first"), configdata.Committed)
 	d.end(d.send("set mqtt.password_file=<# second"), configdata.Committed)
-	if d.content("sent") != "# first\n" || !strings.Contains(d.content(config.MainFile), `password_file = "2-sent"`) {
-		t.Errorf("got\n%s\nand %q", d.content(config.MainFile), d.content("sent"))
+	if d.content("sent.password") != "# first\n" || !strings.Contains(d.content(config.MainFile), `password_file = "2-sent.password"`) {
+		t.Errorf("got\n%s\nand %q", d.content(config.MainFile), d.content("sent.password"))
 	}
 }
 

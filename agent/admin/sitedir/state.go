@@ -10,11 +10,11 @@ import (
 	"path/filepath"
 	"slices"
 
-	"cistern/agent/config"
 	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/fleet"
 	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/human"
 	"cistern/gossip/base/sys"
 )
 
@@ -128,7 +128,7 @@ func (d *Dir) AwaitUsers(o configdata.Outcome) error {
 }
 
 // Settle ends the pending changes that a site has decided on, according to the outcomes of its latest changes to the config and
-// to users. It returns those that have failed. A change of the config is then undone in the directory. One of users is not,
+// to users. It returns those that have failed, or may have. A failed change of the config is undone in the directory. One of users is not,
 // since a password that the operator has revoked must not come back.
 func (d *Dir) Settle(config, users []configdata.Outcome) (failed []configdata.Outcome, err error) {
 	if len(Waiting(d.Path)) == 0 {
@@ -162,8 +162,16 @@ func (d *Dir) End(o configdata.Outcome, toUsers bool) error {
 	})
 }
 
-// stateUnknown is the State of a change that the site's reports no longer list. The directory keeps it.
+// stateUnknown is the State of a change that the site's reports don't list, although they list a later one. The directory keeps it.
 const stateUnknown = "unknown"
+
+// Describe says what has become of a change that [Dir.Settle] has returned.
+func Describe(o configdata.Outcome) string {
+	if o.State == stateUnknown {
+		return "its reports don't tell whether it has the earlier change " + o.Label + ", which its directory has: send that again to be sure"
+	}
+	return fmt.Sprintf("the earlier change %s was %s: %s", o.Label, o.State, human.OneLine(o.Reason))
+}
 
 func (p *pending) learn(outcomes []configdata.Outcome) {
 	if p.State != "" {
@@ -171,13 +179,13 @@ func (p *pending) learn(outcomes []configdata.Outcome) {
 	}
 	for _, o := range outcomes {
 		switch {
-		case o.Revision == p.Revision && o.State == configdata.RollingOut:
+		case o.IsOf(p.Outcome) && o.State == configdata.RollingOut:
 			p.State = ""
 			return
-		case o.Revision == p.Revision:
+		case o.IsOf(p.Outcome):
 			p.State, p.Reason = o.State, o.Reason
 			return
-		case o.Revision > p.Revision:
+		case o.Revision >= p.Revision:
 			p.State = stateUnknown
 		}
 	}
@@ -199,9 +207,10 @@ func (d *Dir) settle(s *state) (failed []configdata.Outcome, err error) {
 				return failed, err
 			}
 		}
-		if p.HasFailed() {
+		if p.State != configdata.Committed {
 			failed = append(failed, p.Outcome)
-		} else {
+		}
+		if !p.HasFailed() {
 			keepFromUndo(s.Pending[:i], p.Done)
 		}
 		s.Pending = slices.Delete(s.Pending, i, i+1)
@@ -223,11 +232,7 @@ func keepFromUndo(earlier []pending, done patch) {
 
 // undo takes a change out of the directory, except for what has been changed again since.
 func (d *Dir) undo(p *pending, s *state) error {
-	text, err := d.read(config.MainFile)
-	if err != nil {
-		return err
-	}
-	current, err := readOptions(text)
+	_, current, err := d.readConfig()
 	if err != nil {
 		return err
 	}

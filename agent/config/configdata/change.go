@@ -108,6 +108,11 @@ type Outcome struct {
 	Reason   string `json:"reason,omitempty"`
 }
 
+// IsOf reports whether o is about the same change as sent. Two operators can sign theirs in the same second, and 0.10.0 has no labels.
+func (o Outcome) IsOf(sent Outcome) bool {
+	return o.Revision == sent.Revision && (o.Label == "" || o.Label == sent.Label)
+}
+
 // HasFailed reports whether the site is known not to have the change.
 func (o Outcome) HasFailed() bool { return o.State == RolledBack || o.State == NotAllowed }
 

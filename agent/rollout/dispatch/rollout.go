@@ -22,6 +22,7 @@ import (
 // and nobody could call it back from them, so they come last.
 type Rollout struct {
 	Sites   []*Site
+	Label   string
 	ToUsers bool
 	Wait    time.Duration // for a site's response; 0 to only send
 	Timeout time.Duration // of a site's own rollout
@@ -34,6 +35,11 @@ type Rollout struct {
 	OnSent, OnDone func(wave []*Site)
 
 	Revision int64 // a Unix time, set by Run
+}
+
+// Sent returns the outcome of the request at a site that has yet to respond.
+func (r *Rollout) Sent() configdata.Outcome {
+	return configdata.Outcome{Revision: r.Revision, Label: r.Label}
 }
 
 // Reasons for which [Rollout.Run] has not sent a change to all sites.
@@ -59,7 +65,7 @@ func (r *Rollout) Run(ctx context.Context) error {
 		return err
 	}
 	for _, s := range r.Sites { // they may have had an earlier request
-		s.IsSent, s.Response, s.Err = false, configdata.Response{}, nil
+		s.IsSent, s.HasReceipt, s.Response, s.Err = false, false, configdata.Response{}, nil
 	}
 	if r.ToUsers || len(r.Sites) == 1 {
 		r.runWave(ctx, r.Sites, len(r.Sites) == 1)
@@ -119,10 +125,10 @@ func waveSize(rest []*Site, committed int) int {
 	return min(online, waveGrowth*committed)
 }
 
-// count returns the number of sites that were sent the request, and are in a state.
+// count returns the number of sites that were sent the request, and are in a state. One that had nothing to do proves nothing.
 func count(sites []*Site, state string) (n int) {
 	for _, s := range sites {
-		if s.IsSent && s.Response.State == state {
+		if s.IsSent && s.Response.State == state && !s.Response.WasNotSet {
 			n++
 		}
 	}

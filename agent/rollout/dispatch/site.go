@@ -32,13 +32,14 @@ type Site struct {
 	Report     Report               // from before the request
 	ReportsErr error                // why Report is empty
 	reports    *reports             // nil with ReportsErr
-	Undone     []configdata.Outcome // earlier changes that have turned out to have failed; see sitedir.Dir.Settle
+	Undone     []configdata.Outcome // earlier changes that the site lacks, or may lack; see sitedir.Dir.Settle
 
 	// These are set by [Rollout.Run].
-	IsSent   bool                // Kafka may have the request
-	Response configdata.Response // its State is "" until the site has responded
-	Err      error               // why the request was not sent, or its receipt can't be read
-	DirErr   error               // why the directory lacks the result
+	IsSent     bool                // Kafka may have the request
+	Response   configdata.Response // its State is "" until the site has responded
+	HasReceipt bool                // otherwise Response has only the Outcome, from a report
+	Err        error               // why the request was not sent, or its receipt can't be read
+	DirErr     error               // why the directory lacks the result
 
 	sender *sender.Sender
 }
@@ -142,6 +143,7 @@ func (s *Site) noteReceipt(response *configdata.Response, err error) {
 		s.Err = err
 	case err == nil && !isOutdated:
 		s.Response = *response
+		s.HasReceipt = true
 	}
 }
 
@@ -155,7 +157,7 @@ func (s *Site) noteReport(ctx context.Context, r *Rollout) {
 		outcomes = report.Users
 	}
 	for _, o := range outcomes {
-		if o.Revision == r.Revision {
+		if o.IsOf(r.Sent()) {
 			s.Response.Outcome = o
 		}
 	}
