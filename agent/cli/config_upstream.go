@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"fmt"
 	"io"
 	"slices"
@@ -50,10 +49,15 @@ func (cmd configCommand) sendConfig(c *cobra.Command, flags *rolloutFlags, wait 
 	}
 	out := c.OutOrStdout()
 	preview.print(out)
-	if preview.restarts || len(sites.all) > 1 {
-		if err := sites.confirm(c); err != nil {
-			return err
-		}
+	switch isMany := len(sites.all) > 1; {
+	case isMany && requests[sites.all[0]].Replacement != nil: // even in a script, since --merge is easy to forget
+		writeLine(out, "Without --merge, this replaces the whole site config of each site.")
+		err = confirm(c, "replace")
+	case isMany || preview.restarts:
+		err = sites.confirm(c)
+	}
+	if err != nil {
+		return err
 	}
 	r := &dispatch.Rollout{Label: label, Wait: wait, Timeout: flags.timeout}
 	r.Seal = func(s *dispatch.Site) ([]byte, error) {
@@ -148,10 +152,8 @@ func reportNotes(s *dispatch.Site) (notes []string) {
 	if s.Dir == nil {
 		return append(notes, "its current values are unknown without its directory")
 	}
-	for _, o := range slices.Backward(s.Report.Config) {
-		if !o.HasFailed() && o.Revision > s.Dir.Revision() {
-			return append(notes, "its values may differ: "+cmp.Or(o.Label, "its latest change")+" was not made from its directory")
-		}
+	if change := s.Dir.ChangeFromElsewhere(s.Report.Config); change != "" {
+		notes = append(notes, "its values may differ: "+change+" was not made from its directory")
 	}
 	return notes
 }

@@ -58,9 +58,14 @@ func (f *upstreamFlags) find(site namedSite, read func(file, site string) (confi
 	case site.isPath && f.config == "":
 		c, err = upstreamOf(site.dir)
 	default:
-		if c, err = f.fromFile(read); errors.Is(err, errNoUpstream) && site.dir != nil {
-			c, err = upstreamOf(site.dir)
-		}
+		c, err = f.fromFile(read)
+	}
+	switch {
+	case !errors.Is(err, errNoUpstream) || site.name == "":
+	case site.dir != nil:
+		c, err = upstreamOf(site.dir)
+	default:
+		err = usageError("check the name, pass the site's directory, or specify Kafka with --config FILE", "this computer has made no card for a site %q, and the address of Kafka is missing", site.name)
 	}
 	if f.proxy != "" {
 		c.Uplink.Proxy = config.Proxy{URL: f.proxy}

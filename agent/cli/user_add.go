@@ -126,18 +126,25 @@ func (a *userAdd) addOne(c *cobra.Command, name string) error {
 	if err != nil {
 		return err
 	}
+	var showErr error
+	show := func() {
+		if a.generate && !a.isShown {
+			a.isShown = true
+			showErr = printf(c, "%s\n", password)
+		}
+	}
+	if remote, isViaKafka := target.(*kafkaTarget); isViaKafka {
+		remote.onSent = show
+	}
 	if err := target.put(c.Context(), map[string]string{name: users.WithTopics(hash, topics)}); err != nil {
 		return err
+	}
+	if show(); showErr != nil {
+		return showErr
 	}
 	notes := c.OutOrStdout()
 	if a.generate {
 		notes = c.ErrOrStderr()
-	}
-	if a.generate && !a.isShown {
-		if err := printf(c, "%s\n", password); err != nil {
-			return err
-		}
-		a.isShown = true
 	}
 	printChange(notes, name, before, password != "", topics)
 	printSettings(notes, name, target.describe(c.Context(), name), target.cardFile())

@@ -27,6 +27,7 @@ type kafkaTarget struct {
 	sites      *kafkaSites
 	files      map[*dispatch.Site]*users.File // empty for a site without a directory
 	setsTopics bool                           // see userlist.Request
+	onSent     func()                         // called once a site may get the change; may be nil
 	outcome    error                          // see result
 }
 
@@ -101,7 +102,7 @@ func (t *kafkaTarget) printNotes(w io.Writer, _ string) {
 
 func (t *kafkaTarget) result() error { return t.outcome }
 
-// put implements userTarget. It fails only if no site can have the change, since a new password has to be shown otherwise.
+// put implements userTarget. It fails only if no site can have the change: see result.
 func (t *kafkaTarget) put(_ context.Context, hashes map[string]string) error {
 	if len(hashes) == 0 {
 		return nil
@@ -180,16 +181,31 @@ func (t *kafkaTarget) send(names []string, hashes map[string]string, label strin
 		}
 		return sealed, nil
 	}
-	r.Record = func(s *dispatch.Site) error {
-		return s.Dir.AwaitUsers(r.Sent())
+	r.Record = func(s *dispatch.Site) error { return s.Dir.AwaitUsers(r.Sent()) }
+	r.OnSent = func(sites []*dispatch.Site) { // the operator may not wait for the responses
+		for _, s := range sites {
+			t.record(s, changes[s], func(name string) bool { return s.IsSent || hashes[name] == userlist.Removed })
+		}
+		if t.onSent != nil && slices.ContainsFunc(sites, mayHaveUsers) {
+			t.onSent()
+		}
 	}
-	// A later card must not have a revoked password, whatever becomes of the request. But `user add --list` skips the devices
-	// that the directory has, so it must not get those that the site has rejected.
-	t.record(changes, func(_ *dispatch.Site, name string) bool { return hashes[name] == userlist.Removed })
+	before := map[*dispatch.Site]map[string]string{}
+	for _, s := range t.sites.all {
+		before[s] = map[string]string{}
+		for _, name := range names {
+			before[s][name] = t.files[s].Get(name)
+		}
+	}
 	err := t.sites.run(t.c, t.c.ErrOrStderr(), r)
-	t.record(changes, func(s *dispatch.Site, name string) bool {
-		return hashes[name] != userlist.Removed && mayHaveUsers(s) && !slices.Contains(s.Response.Skipped, name)
-	})
+	// A later card must not have a revoked password, whatever becomes of the request. But `user add --list` skips the devices
+	// that the directory has, so it must not keep those that the site has rejected.
+	for _, s := range t.sites.all {
+		t.record(s, before[s], func(name string) bool {
+			isRejected := !mayHaveUsers(s) || slices.Contains(s.Response.Skipped, name)
+			return s.IsSent && isRejected && hashes[name] != userlist.Removed
+		})
+	}
 	return err
 }
 
@@ -201,17 +217,15 @@ func (t *kafkaTarget) withKnownTopics(s *dispatch.Site, name, hash string) strin
 	return users.WithTopics(hash, users.TopicsOf(t.files[s].Get(name)))
 }
 
-// record repeats the selected changes in the sites' directories.
-func (t *kafkaTarget) record(changes map[*dispatch.Site]map[string]string, selects func(s *dispatch.Site, name string) bool) {
-	for _, s := range t.sites.all {
-		if s.Dir == nil {
-			continue
-		}
-		selected := maps.Clone(changes[s])
-		maps.DeleteFunc(selected, func(name, _ string) bool { return !selects(s, name) })
-		if err := s.Dir.RecordUsers(selected); err != nil {
-			warnNotRecorded(t.c.ErrOrStderr(), err)
-		}
+// record sets the selected hashes in a site's directory.
+func (t *kafkaTarget) record(s *dispatch.Site, hashes map[string]string, selects func(name string) bool) {
+	if s.Dir == nil {
+		return
+	}
+	selected := maps.Clone(hashes)
+	maps.DeleteFunc(selected, func(name, _ string) bool { return !selects(name) })
+	if err := errors.Join(t.files[s].SetHashes(selected), s.Dir.RecordUsers(selected)); err != nil {
+		warnNotRecorded(t.c.ErrOrStderr(), err)
 	}
 }
 

@@ -43,7 +43,11 @@ func (k *kafkaSites) confirm(c *cobra.Command) error {
 func (k *kafkaSites) run(c *cobra.Command, w io.Writer, r *dispatch.Rollout) error {
 	r.Sites = k.all
 	isSingle := len(k.all) == 1 && k.unusable == nil
+	onSent := r.OnSent
 	r.OnSent = func(wave []*dispatch.Site) {
+		if onSent != nil {
+			onSent(wave)
+		}
 		switch sent := namesOf(wave, func(s *dispatch.Site) bool { return s.IsSent }); {
 		case len(sent) == 0:
 		case isSingle:
@@ -157,7 +161,7 @@ func (k *kafkaSites) summarize(w io.Writer, label string, stopped error, hasWait
 		result.hint = "they fetch the change and apply it automatically; " + result.hint
 	}
 	if stopped != nil {
-		result.hint = fmt.Sprintf("the rollout has stopped (%v). Repeating the command goes on with it, and tries the sites where it failed last", stopped)
+		result.hint = fmt.Sprintf("the rollout has stopped (%v). Correct the cause and repeat the command, which then tries those sites last", stopped)
 	}
 	return result
 }

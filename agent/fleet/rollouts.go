@@ -46,8 +46,8 @@ func (r *Rollout) IsAwaited() bool {
 }
 
 const (
-	// recentRollouts is how many rollouts a View lists. Older ones follow, up to maxRollouts, if a site is waiting for
-	// them: a revocation must not drop out of sight while its site is offline.
+	// recentRollouts is how many rollouts a View lists. Older ones follow, up to maxRollouts, if they have failed, or a site
+	// is waiting for them: a revocation must not drop out of sight while its site is offline.
 	recentRollouts, maxRollouts = 4, 12
 	// minTimeRevision separates the revisions that are Unix times, and so can be compared between sites, from counters.
 	minTimeRevision = 1_000_000_000
@@ -64,6 +64,7 @@ type changeInfo struct {
 	rank      int64 // the higher, the newer
 	first     int64 // its lowest revision
 	isAwaited bool
+	hasFailed bool
 }
 
 // siteChanges is what is known about the changes at one site.
@@ -101,7 +102,7 @@ func (v *View) setRollouts(sent []Sent) {
 	})
 	v.Rollouts = []Rollout{}
 	for i, c := range newestFirst {
-		isWanted := i < recentRollouts || infos[c].isAwaited
+		isWanted := i < recentRollouts || infos[c].isAwaited || infos[c].hasFailed
 		if isWanted && len(v.Rollouts) < maxRollouts {
 			v.Rollouts = append(v.Rollouts, newRollout(c, infos[c].first, sites))
 		}
@@ -133,7 +134,7 @@ func (v *View) siteChanges(sent []Sent) []siteChanges {
 // listChanges returns all changes that have a label.
 func listChanges(sites []siteChanges) map[change]changeInfo {
 	infos := map[change]changeInfo{}
-	add := func(c change, rank, revision int64, isAwaited bool) {
+	add := func(c change, rank, revision int64, isAwaited, hasFailed bool) {
 		if c.label == "" {
 			return
 		}
@@ -141,7 +142,7 @@ func listChanges(sites []siteChanges) map[change]changeInfo {
 		if !known {
 			info.first = math.MaxInt64
 		}
-		infos[c] = changeInfo{max(info.rank, rank), min(info.first, revision), info.isAwaited || isAwaited}
+		infos[c] = changeInfo{max(info.rank, rank), min(info.first, revision), info.isAwaited || isAwaited, info.hasFailed || hasFailed}
 	}
 	for i := range sites {
 		s := &sites[i]
@@ -149,11 +150,11 @@ func listChanges(sites []siteChanges) map[change]changeInfo {
 			rank := int64(0)
 			for _, o := range s.outcomes(ofUsers) {
 				rank = max(rank+1, min(o.Revision, maxCount)) // a direct change may have a lower revision than the one before it
-				add(change{o.Label, ofUsers}, rank, o.Revision, false)
+				add(change{o.Label, ofUsers}, rank, o.Revision, false, o.HasFailed())
 			}
 		}
 		for _, sent := range s.sent {
-			add(change{sent.Label, sent.ToUsers}, sent.Revision, sent.Revision, s.isWaitingFor(sent))
+			add(change{sent.Label, sent.ToUsers}, sent.Revision, sent.Revision, s.isWaitingFor(sent), false)
 		}
 	}
 	return infos

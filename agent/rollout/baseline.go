@@ -38,13 +38,9 @@ func (s *SiteConfig) observe(ctx context.Context, site *configdata.Site, d *conf
 			return flow, errors.New(strings.Join(effects, " ") + " If that is intended, add --force")
 		}
 	}
-	if p := site.Pending(); p != nil && p.Derived != nil && d.Has(p.Derived.Last()) {
-		flow = s.baseline(p.Revision) // d includes that change, which may already have broken something
-	} else {
-		flow = s.gateway.Observe(ctx)
-		if isAccessChange(s.dir.Changes(d, &next)) {
-			flow = flow.withoutClients()
-		}
+	flow = s.gateway.Observe(ctx)
+	if isAccessChange(s.dir.Changes(d, &next)) {
+		flow = flow.withoutClients()
 	}
 	flow.ChangesACL = slices.ContainsFunc(siteconfig.ChangedOptions(cmp.Or(site.Committed, site.Inherited), d), affectsACL)
 	return flow, nil

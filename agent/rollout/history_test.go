@@ -33,19 +33,20 @@ func TestHistoryOfConfigChanges(t *testing.T) {
 	}
 	s.commit(labeled(-31*day, "waited", "log.level"))
 	s.submit(labeled(1, "first", "log.level"), configdata.RollingOut)
-	s.submit(labeled(2, "joined", "log.level"), configdata.RollingOut)
-	expect("waited committed", "first rolling out", "joined rolling out")
+	s.submit(labeled(2, "second", "log.level"), "deferred")
+	expect("waited committed", "first rolling out")
 	s.decideAfter(configdata.Rejected)
+	s.commit(labeled(2, "second", "log.level"))
 	s.submit(labeled(3, "invalid", "log.colour"), configdata.NotAllowed)
-	expect("waited committed", "first rolled back", "joined rolled back", "invalid rejected")
+	expect("waited committed", "first rolled back", "second committed", "invalid rejected")
 
 	d := configdata.Document{Site: s.gateway.Site.ID(), Revision: s.content().NextRevision(), Timeout: time.Hour}
 	d.Sign(s.anna)
 	await.NoError(t, s.propose(ctx, api.Proposal{Document: d, Force: true, Label: "direct"}))
-	expect("waited committed", "first rolled back", "joined rolled back", "direct rolling out")
+	expect("waited committed", "first rolled back", "second committed", "direct rolling out")
 	await.NoError(t, s.report(ctx, configdata.Report{Revision: d.Revision, Phase: configdata.Rejected})) // its operator has gone away
 	s.commit(labeled(9, "last", "log.level"))
-	expect("first rolled back", "joined rolled back", "direct rolled back", "last committed")
+	expect("first rolled back", "second committed", "direct rolled back", "last committed")
 }
 
 // A command for many sites is repeated after a failure, and also reaches sites that never had the option.

@@ -64,9 +64,13 @@ func (s *SiteConfig) changeConfig(ctx context.Context, plain []byte, record *aud
 	if err := s.checkNotInFuture(o.Revision); err != nil { // not stored as rejected, because of its revision
 		return response, err
 	}
+	// Each change gets a rollout of its own, or a revocation could be rolled back along with someone's typo.
+	if s.isBusy(site) {
+		return response, fmt.Errorf("%w: another change is being rolled out", downlink.ErrNotNow)
+	}
 	var before Flow
 	d, err := s.derive(site, o)
-	if errors.Is(err, siteconfig.ErrNotSet) && site.Pending() == nil && o.IsNeedless(site.Committed) { // it must not stop the rollout to other sites
+	if errors.Is(err, siteconfig.ErrNotSet) && o.IsNeedless(site.Committed) { // it must not stop the rollout to other sites
 		record.Result = audit.Repeated
 		response.State = configdata.Committed
 		response.WasNotSet = true
@@ -88,6 +92,13 @@ func (s *SiteConfig) changeConfig(ctx context.Context, plain []byte, record *aud
 	record.Result = audit.OK
 	s.gateway.Logger.Info("received a site config change through Kafka", "revision", d.Revision)
 	return response, nil
+}
+
+// isBusy reports whether a rollout has yet to end. One whose operator has gone away stays pending, but no gateway runs it.
+func (s *SiteConfig) isBusy(site *configdata.Site) bool {
+	p := site.Pending()
+	isUndecided := p != nil && (p.Derived != nil || s.isRollingOut(site, p))
+	return isUndecided || s.dir.State().Candidate != nil
 }
 
 // reject records why the site does not roll out an operator's change. The reports show that, so the request itself has
@@ -120,8 +131,7 @@ func (s *SiteConfig) lastRejection() (r rejection) {
 	return r
 }
 
-// derive returns the document to propose for a request, or the reason to reject it. If an earlier change is
-// still being rolled out, the document includes both.
+// derive returns the document to propose for a request, or the reason to reject it.
 func (s *SiteConfig) derive(site *configdata.Site, o *siteconfig.ChangeRequest) (*configdata.Document, error) {
 	if now, known := s.gateway.Time.ReliableTime(); known && now.Sub(time.Unix(o.Revision, 0)) > maxChangeAge {
 		return nil, fmt.Errorf("it was signed more than %s ago: send it again", human.Age(maxChangeAge))
@@ -136,14 +146,7 @@ func (s *SiteConfig) derive(site *configdata.Site, o *siteconfig.ChangeRequest) 
 	if err := s.checkLatest(site, cmp.Or(site.Committed, s.dir.State().Current)); err != nil && o.Replacement == nil {
 		return nil, err
 	}
-	from := site.Committed
-	switch p := site.Pending(); {
-	case p != nil && p.Derived == nil && s.isRollingOut(site, p):
-		return nil, fmt.Errorf("revision %d from an operator on site is being rolled out: send it again", p.Revision)
-	case p != nil && p.Derived != nil && site.RejectionOf(p) == "":
-		from = p
-	}
-	d, err := o.Derive(site.ID, from)
+	d, err := o.Derive(site.ID, site.Committed)
 	if err != nil {
 		return nil, err
 	}
@@ -160,7 +163,7 @@ func (s *SiteConfig) derive(site *configdata.Site, o *siteconfig.ChangeRequest) 
 	if err := s.check(d); err != nil {
 		return nil, err
 	}
-	return d, o.CheckAgainst(s.dir.Layers(), cmp.Or(from, site.Inherited), d)
+	return d, o.CheckAgainst(s.dir.Layers(), cmp.Or(site.Committed, site.Inherited), d)
 }
 
 // decide commits or cancels a change that came via the upstream, as the operator's command does for other

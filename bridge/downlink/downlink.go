@@ -67,7 +67,7 @@ type Config struct {
 }
 
 // ErrNotNow is returned by Config.HandleRequest if the site can't execute a request at the moment. The request stays
-// pending, ahead of later ones.
+// pending, ahead of later ones on its topic.
 var ErrNotNow = errors.New("the request is deferred")
 
 // replicatedLog is a log from Config.Logs that has replicas on other gateways. *sitelog.Log implements it and

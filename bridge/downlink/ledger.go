@@ -3,7 +3,6 @@ package downlink
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -117,6 +116,7 @@ type ledger struct {
 	running                    sync.WaitGroup
 	results                    chan func() // each function applies the result of a background task
 	reporting, handlingRequest bool
+	deferredTopic              string // of the last request that got ErrNotNow
 	searching                  bool
 	searchedAt                 time.Time
 	searchedTo                 map[metadata.PartitionID]int64
@@ -828,59 +828,4 @@ func (l *ledger) evict(offsets []int64) {
 	for _, offset := range offsets {
 		l.changes[entryKey(offset)] = nil
 	}
-}
-
-// startRequest starts executing the oldest admin request, unless one is already running.
-func (l *ledger) startRequest(ctx context.Context) {
-	i := slices.IndexFunc(l.entries, func(e *trackedEntry) bool { return e.isOpen() && e.isRequest() })
-	if l.handlingRequest || i < 0 {
-		return
-	}
-	e := l.entries[i]
-	offset := l.entries[i].offset
-	l.handlingRequest = true
-	l.running.Go(func() {
-		response, err := l.executeRequest(ctx, offset)
-		if ctx.Err() != nil { // the next ledger executes the request again
-			return
-		}
-		if errors.Is(err, ErrNotNow) {
-			l.d.limiter.Warn("downlink: an admin request has to wait", "error", err)
-			_ = retry.Sleep(ctx, checkInterval) // fails only if the ledger is stopping
-			l.results <- func() { l.handlingRequest = false }
-			return
-		}
-		l.results <- func() {
-			l.handlingRequest = false
-			switch {
-			case e.State != Pending:
-			case err != nil:
-				l.finish(e, Rejected, err.Error())
-			default:
-				e.Response = response
-				l.finish(e, Delivered, "")
-			}
-		}
-	})
-}
-
-// executeRequest calls Config.HandleRequest for the request at an offset.
-func (l *ledger) executeRequest(ctx context.Context, offset int64) ([]byte, error) {
-	d := l.d
-	m, err := fanout.Find(l.log, commandsPartition, offset)
-	switch {
-	case err != nil:
-		return nil, errors.Join(ErrNotNow, err)
-	case m == nil:
-		return nil, errors.New("the site has lost it")
-	case d.c.HandleRequest == nil:
-		return nil, errors.New("the gateway that tracks commands does not accept admin requests")
-	}
-	ctx, cancel := context.WithTimeout(ctx, d.c.Table.Timeout(requestTimeout))
-	defer cancel()
-	response, err := d.c.HandleRequest(ctx, m.Topic, m.Payload)
-	if !json.Valid(response) || len(response) > maxResponseBytes {
-		response = nil
-	}
-	return response, err
 }

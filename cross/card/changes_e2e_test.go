@@ -41,6 +41,7 @@ func startManagedSite(t *testing.T) *managedSite {
 	await.NoError(t, err)
 	t.Cleanup(cluster.Close)
 	s := &managedSite{runningSite: &runningSite{workstation: newWorkstation(t), binary: filepath.Join(dir, "cistern"), tlsPort: port, sitePort: sitePort}, files: dir}
+	s.readReports = readReports
 	s.kafka, err = kgo.NewClient(kgo.SeedBrokers(cluster.ListenAddrs()...))
 	await.NoError(t, err)
 	t.Cleanup(s.kafka.Close)
@@ -184,4 +185,46 @@ func TestChangesForOfflineSite(t *testing.T) {
 	if after := s.inDirectory("cistern.toml"); after != before {
 		t.Errorf("got the config\n%s\nwant\n%s", after, before)
 	}
+}
+
+// A change that breaks the uplink and an ACL wait for a site together. Only the first is rolled back.
+func TestQueuedChangesAreDecidedApart(t *testing.T) {
+	s := startManagedSite(t)
+	password := s.command(0, "user add plug-1 --generate --gateway "+s.sitePort)
+	await.NoError(t, s.process.Stop(syscall.SIGTERM))
+	before := s.inDirectory("cistern.toml")
+	writeFiles(t, s.files, map[string]string{"acl": s.inDirectory("acl") + "# revoking\n"})
+	s.command(0, "config set uplink.kafka.brokers=[127.0.0.1:1] --label typo --timeout 10s --via-kafka --wait 0")
+	s.command(0, "config set mqtt.acl_file=acl --label acl --via-kafka --wait 0")
+	s.command(0, "user remove plug-1 --via-kafka --wait 0")
+	s.start()
+	s.awaitOutput("fleet", `(?s)rolled back \(typo\).*committed \(acl\)`)
+	s.expectRejected("plug-1", password)
+	if s.inDirectory("cistern.toml") != before || !strings.HasSuffix(s.inDirectory("acl"), "# revoking\n") {
+		t.Errorf("the directory has\n%s\n%s", s.inDirectory("cistern.toml"), s.inDirectory("acl"))
+	}
+}
+
+// A copy of the operator's key revokes a device from another computer. This one learns of that from the site's reports.
+func TestRevocationFromElsewhereStopsACard(t *testing.T) {
+	s := startManagedSite(t)
+	s.command(0, "user add plug-1 --generate --via-kafka")
+	elsewhere := t.TempDir()
+	key, err := os.ReadFile(os.Getenv("CISTERN_OPERATOR_KEY"))
+	await.NoError(t, err)
+	writeFiles(t, elsewhere, map[string]string{"operator.key": string(key)})
+	c := exec.Command(s.binary, "user", "remove", "plug-1", "--via-kafka", "--label", "elsewhere", "--site", writeFiles(t, t.TempDir(), readFiles(t, s.site)))
+	c.Env = []string{"HOME=" + elsewhere, "CISTERN_OPERATOR_KEY=" + filepath.Join(elsewhere, "operator.key")}
+	if out, err := c.CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	await.True(t, func() bool { // without --site, which would look at the directory
+		out, _ := exec.Command(s.binary, "fleet", "--config", s.config).Output()
+		return strings.Contains(string(out), "elsewhere: 1 committed")
+	}, "the report")
+	replacement := []string{flash(t, ""), "--name=pi", "--first", "--site", s.site}
+	if _, err := s.try(replacement...); err == nil || !strings.Contains(err.Error(), "may have missed changes") {
+		t.Errorf("got %v, want the card to be rejected", err)
+	}
+	s.run("pi", true, replacement[0], append(replacement[1:], "--keep-passwords")...)
 }

@@ -18,9 +18,9 @@ import (
 	"syscall"
 	"time"
 
-	"cistern/agent/admin/sitedir"
 	"cistern/agent/check"
 	"cistern/agent/config"
+	"cistern/agent/rollout/dispatch"
 	gatewaysite "cistern/agent/site"
 	"cistern/bridge/drain/preflight"
 	"cistern/firmware/card"
@@ -28,11 +28,12 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// command prepares one card. Tests replace its two slow steps.
+// command prepares one card. Tests replace its slow steps.
 type command struct {
 	out         io.Writer
 	build       func(dir string, architectures []string) (packages map[string]string, err error)
 	tryUpstream func(context.Context, config.Config) (preflight.Report, error)
+	readReports func(*dispatch.Site)
 
 	options
 	drive *card.Drive
@@ -328,7 +329,7 @@ func (c *command) writeCard(packages map[string]string) (err error) {
 		c.site.forget(name)
 	}
 	if restartsSite {
-		return sitedir.Forget(c.site.dir)
+		return c.forgetChanges()
 	}
 	return nil
 }

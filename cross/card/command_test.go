@@ -20,6 +20,7 @@ import (
 
 	"cistern/agent/check"
 	"cistern/agent/config"
+	"cistern/agent/rollout/dispatch"
 	"cistern/bridge/drain/preflight"
 	"cistern/firmware/card"
 	"cistern/gossip/base/await"
@@ -33,13 +34,15 @@ type workstation struct {
 	site     string
 	buildErr error
 	upstream func(context.Context, config.Config) (preflight.Report, error)
+
+	readReports func(*dispatch.Site)
 }
 
 func newWorkstation(t *testing.T) *workstation {
 	home := t.TempDir()
 	t.Setenv("HOME", home)
 	t.Setenv("CISTERN_OPERATOR_KEY", filepath.Join(t.TempDir(), "operator.key"))
-	return &workstation{t: t, site: filepath.Join(home, "cistern-site"), upstream: workingUpstream}
+	return &workstation{t: t, site: filepath.Join(home, "cistern-site"), upstream: workingUpstream, readReports: func(*dispatch.Site) {}}
 }
 
 func workingUpstream(context.Context, config.Config) (preflight.Report, error) {
@@ -51,6 +54,7 @@ func (w *workstation) try(args ...string) (string, error) {
 	c := command{
 		out:         &out,
 		tryUpstream: w.upstream,
+		readReports: w.readReports,
 		build: func(dir string, architectures []string) (map[string]string, error) {
 			writeFiles(w.t, dir, map[string]string{"p.deb": "package"})
 			return map[string]string{architectures[0]: filepath.Join(dir, "p.deb")}, w.buildErr

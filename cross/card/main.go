@@ -43,7 +43,7 @@ type options struct {
 }
 
 func main() {
-	c := command{out: os.Stdout, build: buildPackages, tryUpstream: check.Upstream}
+	c := command{out: os.Stdout, build: buildPackages, tryUpstream: check.Upstream, readReports: readReports}
 	if err := c.run(os.Args[1:]); err != nil && !errors.Is(err, flag.ErrHelp) {
 		fmt.Fprintln(os.Stderr, "card:", err)
 		os.Exit(1)

@@ -114,7 +114,7 @@ func (c *command) printRestart(conf *config.Config) {
 		c.printf("If the gateway still has its data, --first changes nothing. Otherwise:\n")
 	}
 	c.printf("It starts the site again, with the config, the ACL and the users (%s) in %s.\n", names, c.site.dir)
-	c.printf("Changes made with `cistern config` are lost, also those to the ACL. Repeat them, or run `cistern restore` with a backup.\n")
+	c.printf("It lacks changes that were made on a gateway or from another directory, also those to the ACL. Repeat them, or run `cistern restore` with a backup.\n")
 }
 
 // printPublish prefers a listener with TLS.

@@ -24,6 +24,16 @@ type patch struct {
 	Files   map[string][]byte `json:"files,omitempty"` // by name; nil for a file that does not exist
 }
 
+// changesLogin reports whether the patch changes how the site, and so its operator, connects to Kafka.
+func (p *patch) changesLogin() bool {
+	for path := range p.Options {
+		if isWithin(path, "uplink.kafka") || isWithin(path, "uplink.proxy") {
+			return true
+		}
+	}
+	return false
+}
+
 // planner turns a [siteconfig.Effect] into a patch.
 type planner struct {
 	dir     *Dir // nil for a site without a directory

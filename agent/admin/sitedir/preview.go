@@ -1,7 +1,6 @@
 package sitedir
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"maps"
@@ -96,12 +95,14 @@ func (p *planner) diff() (string, error) {
 		if err != nil {
 			return "", err
 		}
-		if !bytes.Equal(old, content) {
-			b.WriteString(diffLines(string(old), string(content), false))
+		if withoutCR(old) != withoutCR(content) {
+			b.WriteString(diffLines(withoutCR(old), withoutCR(content), false))
 		}
 	}
 	return b.String(), nil
 }
+
+func withoutCR(text []byte) string { return strings.ReplaceAll(string(text), "\r\n", "\n") }
 
 // describe returns a line for an option, or one for each entry of a list of tables.
 func describe(o options, path string) (lines string) {

@@ -241,6 +241,19 @@ func TestUnknownOutcomeIsReported(t *testing.T) {
 	}
 }
 
+func TestLoginChangesOnceCommitted(t *testing.T) {
+	d := newDir(t, cardConfig)
+	first, second := d.send("set uplink.kafka.brokers=[first:1]"), d.send("set uplink.kafka.brokers=[second:1]")
+	if got := d.content(config.MainFile); got != cardConfig {
+		t.Errorf("before the site has decided, got\n%s", got)
+	}
+	d.end(second, configdata.Committed)
+	d.end(first, configdata.Committed)
+	if got := d.content(config.MainFile); !strings.Contains(got, "second:1") {
+		t.Errorf("got\n%s", got)
+	}
+}
+
 func TestRollbackKeepsEditsByHand(t *testing.T) {
 	d := newDir(t, cardConfig)
 	acl, keepAlive := d.send("set mqtt.acl_file=<topic b"), d.send("set mqtt.max_keep_alive=2h")

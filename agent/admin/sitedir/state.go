@@ -2,6 +2,7 @@ package sitedir
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"cistern/agent/admin/useradmin/cardusers"
 	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/fleet"
@@ -30,6 +32,7 @@ const (
 type state struct {
 	Site      string              `json:"site"`
 	Revision  int64               `json:"revision,omitempty"` // of the latest change to the config
+	Users     []int64             `json:"users,omitempty"`    // the revisions of the latest changes to users that are accounted for
 	Overrides map[string]override `json:"overrides,omitempty"`
 	Pending   []pending           `json:"pending,omitempty"` // oldest first
 }
@@ -51,6 +54,9 @@ type pending struct {
 
 	Done patch `json:"done,omitzero"`
 	Undo patch `json:"undo,omitzero"`
+	// Held replaces those two for a change of the uplink, which is only recorded once it is committed. A mistake in it
+	// would keep the operator from Kafka, and so from learning of the rollback.
+	Held *patch `json:"held,omitempty"`
 }
 
 // override notes that an option changes from one value to the next.
@@ -108,33 +114,51 @@ func (d *Dir) Record(e siteconfig.Effect, o configdata.Outcome) error {
 		if err != nil {
 			return err
 		}
-		undo, err := d.apply(p.patch, s)
-		s.Revision = o.Revision
-		s.Pending = append(s.Pending, pending{Outcome: o, Done: p.patch, Undo: undo})
-		if err != nil {
-			return err
+		entry := pending{Outcome: o, Held: &p.patch}
+		if !p.patch.changesLogin() {
+			if err := d.release(&entry, s); err != nil {
+				return err
+			}
 		}
+		s.Revision = o.Revision
+		s.Pending = append(s.Pending, entry)
 		_, err = d.settle(s)
 		return err
 	})
+}
+
+// release writes a change that is held to the directory.
+func (d *Dir) release(p *pending, s *state) (err error) {
+	p.Done, p.Held = *p.Held, nil
+	p.Undo, err = d.apply(p.Done, s)
+	return err
 }
 
 // AwaitUsers notes that a change of users was sent, for [Waiting].
 func (d *Dir) AwaitUsers(o configdata.Outcome) error {
 	return d.update(func(s *state) error {
 		s.Pending = append(s.Pending, pending{Outcome: o, ToUsers: true})
+		s.accountFor(o)
 		return nil
 	})
 }
 
 // Settle ends the pending changes that a site has decided on, according to the outcomes of its latest changes to the config and
 // to users. It returns those that have failed, or may have. A failed change of the config is undone in the directory. One of users is not,
-// since a password that the operator has revoked must not come back.
+// since a password that the operator has revoked must not come back. After a change of users from elsewhere, the password file
+// no longer counts as current.
 func (d *Dir) Settle(config, users []configdata.Outcome) (failed []configdata.Outcome, err error) {
-	if len(Waiting(d.Path)) == 0 {
-		return nil, nil
+	s, err := readState(d.Path)
+	if err != nil || len(s.Pending)+len(s.missed(users)) == 0 {
+		return nil, err
 	}
 	err = d.update(func(s *state) error {
+		for _, o := range s.missed(users) {
+			if err := cardusers.Distrust(d.Config.MQTT.PasswordFile); err != nil {
+				return err
+			}
+			s.accountFor(o)
+		}
 		for i := range s.Pending {
 			p := &s.Pending[i]
 			if p.ToUsers {
@@ -147,6 +171,16 @@ func (d *Dir) Settle(config, users []configdata.Outcome) (failed []configdata.Ou
 		return err
 	})
 	return failed, err
+}
+
+// missed returns the changes to users that were not made from the directory.
+func (s *state) missed(users []configdata.Outcome) []configdata.Outcome {
+	return slices.DeleteFunc(slices.Clone(users), func(o configdata.Outcome) bool { return slices.Contains(s.Users, o.Revision) })
+}
+
+func (s *state) accountFor(o configdata.Outcome) {
+	const keep = 100 // far more than an offline site is sent before it reports the first of them
+	s.Users = append(s.Users[max(0, len(s.Users)-keep):], o.Revision)
 }
 
 // End is like Settle for one change whose outcome has come in a receipt, which tells nothing about the others.
@@ -162,13 +196,13 @@ func (d *Dir) End(o configdata.Outcome, toUsers bool) error {
 	})
 }
 
-// stateUnknown is the State of a change that the site's reports don't list, although they list a later one. The directory keeps it.
+// stateUnknown is the State of a change that the site's reports don't list, although they list a later one.
 const stateUnknown = "unknown"
 
 // Describe says what has become of a change that [Dir.Settle] has returned.
 func Describe(o configdata.Outcome) string {
 	if o.State == stateUnknown {
-		return "its reports don't tell whether it has the earlier change " + o.Label + ", which its directory has: send that again to be sure"
+		return "its reports don't tell whether it has the earlier change " + o.Label + ", so its directory may differ: send that again"
 	}
 	return fmt.Sprintf("the earlier change %s was %s: %s", o.Label, o.State, human.OneLine(o.Reason))
 }
@@ -207,25 +241,31 @@ func (d *Dir) settle(s *state) (failed []configdata.Outcome, err error) {
 				return failed, err
 			}
 		}
+		if p.State == configdata.Committed && p.Held != nil {
+			if err := d.release(&p, s); err != nil {
+				return failed, err
+			}
+		}
 		if p.State != configdata.Committed {
 			failed = append(failed, p.Outcome)
 		}
 		if !p.HasFailed() {
-			keepFromUndo(s.Pending[:i], p.Done)
+			keepFromEarlier(s.Pending[:i], p.Done)
 		}
 		s.Pending = slices.Delete(s.Pending, i, i+1)
 	}
 	return failed, nil
 }
 
-// keepFromUndo protects what a change has done from the failure of earlier ones. They may have set the same values.
-func keepFromUndo(earlier []pending, done patch) {
+// keepFromEarlier protects what a change has done from the end of earlier ones, which may have set the same options.
+func keepFromEarlier(earlier []pending, done patch) {
 	for _, p := range earlier {
+		later := cmp.Or(p.Held, &p.Undo)
 		for path := range done.Options {
-			delete(p.Undo.Options, path)
+			delete(later.Options, path)
 		}
 		for name := range done.Files {
-			delete(p.Undo.Files, name)
+			delete(later.Files, name)
 		}
 	}
 }
@@ -261,15 +301,22 @@ func Waiting(paths ...string) (all []fleet.Sent) {
 	return all
 }
 
-// Revision returns the revision of the latest change to the site config that was made from the directory, or 0.
-func (d *Dir) Revision() int64 {
+// ChangeFromElsewhere returns the name of a change that a site has, and that came after the last one from the directory, or "".
+func (d *Dir) ChangeFromElsewhere(config []configdata.Outcome) string {
 	s, err := readState(d.Path)
-	if err != nil {
-		return 0 // the next change reports it
+	for _, o := range slices.Backward(config) {
+		if err == nil && !o.HasFailed() && o.Revision > s.Revision { // Settle reports the error
+			return cmp.Or(o.Label, "its latest change")
+		}
 	}
-	return s.Revision
+	return ""
 }
 
-// Forget drops what the directory at path remembers about changes. Call it when a card starts the site again: its local config
-// has them all, and the site has no site config.
-func Forget(path string) error { return os.RemoveAll(filepath.Join(path, stateDir)) }
+// Forget drops what the directory remembers about the site config. Call it when a card starts the site again: its local config
+// has all changes, and the site has no site config.
+func (d *Dir) Forget() error {
+	return d.update(func(s *state) error {
+		*s = state{Site: s.Site, Users: s.Users} // the previous disk's report still lists those
+		return nil
+	})
+}

@@ -34,8 +34,8 @@
 //     effect. In exchange, the workstation's clock must be correct.
 //   - A change identifies its site by name, because the operator does not know the site ID. Sites with the
 //     same name and key are indistinguishable.
-//   - A change that arrives while another is being rolled out joins that rollout. Both are committed or
-//     rolled back together.
+//   - A change that arrives while another is being rolled out waits for its end, so that each is committed or
+//     rolled back by itself.
 //   - A step can't depend on a gateway's local config, so a change to one route carries the whole list. The site rejects it
 //     unless its routes are the ones that the sender started from; see [ChangeRequest.CheckAgainst].
 //   - No operator signs the commit. A stolen gateway cannot invent or omit options, but it can commit a

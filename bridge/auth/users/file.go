@@ -186,10 +186,13 @@ func (f *File) SetHash(name, text string) error {
 	return nil
 }
 
-// SetHashes calls [File.SetHash] for each entry, and returns the first error.
+// SetHashes calls [File.SetHash] for each entry, and returns the first error. It undoes an addition for "", which is the result of
+// [File.Get] before it.
 func (f *File) SetHashes(hashes map[string]string) error {
 	for name, text := range hashes {
-		if err := f.SetHash(name, text); err != nil {
+		if text == "" {
+			delete(f.users, name)
+		} else if err := f.SetHash(name, text); err != nil {
 			return err
 		}
 	}

@@ -179,7 +179,7 @@ func TestSiteConfigViaUpstream(t *testing.T) {
 	s.awaitRevision(first, s.Gateways...)
 
 	set("uplink.bytes_per_second=2MiB")
-	last := set("stream.mqtt.min_insync=2") // it joins the rollout
+	last := set("stream.mqtt.min_insync=2") // it waits for that rollout
 	awaitOutcome(last, configdata.Committed)
 	s.awaitRevision(last, s.Gateways...)
 	if text := s.siteConfig(a).Committed.Text; !strings.Contains(text, "2MiB") || strings.Contains(text, "brokers") {

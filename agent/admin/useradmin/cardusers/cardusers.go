@@ -124,6 +124,17 @@ func IsCurrent(file string) bool {
 	return false
 }
 
+// Distrust makes [IsCurrent] false for a password file that has missed a change. file may be "".
+func Distrust(file string) error {
+	if file == "" {
+		return nil
+	}
+	if err := os.Remove(file + tokenSuffix); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
 // Register declares that file has the site's current users, and makes it the one that gets further changes. Errors come
 // from the file system.
 func Register(site, file, keyFile string) error {
