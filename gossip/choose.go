@@ -26,6 +26,7 @@ type linkKind int
 
 const (
 	linkContainers linkKind = iota // a local container network; never chosen on its kind alone
+	linkWireGuard                  // may lead only to an operator's host; never chosen on its kind alone either
 	linkBridge                     // a bridge with no port that leads off the host
 	linkTunnel                     // a tunnel or a modem
 	linkVirtual                    // named like a veth or dummy interface, or without a carrier
@@ -42,7 +43,8 @@ type candidate struct {
 
 // Choose returns the local address that other gateways are most likely to reach. It prefers an address on the
 // same network as a peer, then wired interfaces, then WiFi, then tunnels and modems. The default route breaks
-// ties. peers are addresses of other gateways as in Config.Join; host names are ignored. Choose never returns
+// ties. A container network or a WireGuard tunnel counts only if it has the default route or leads to a peer.
+// peers are addresses of other gateways as in Config.Join; host names are ignored. Choose never returns
 // the site's virtual IP, which may be the zero value, and it sends no packets.
 //
 // It returns an error if the interfaces can't be listed, if the host has no usable address yet, or if several
@@ -80,12 +82,16 @@ func choose(all []candidate, peers []netip.Addr, source func(netip.Addr) netip.A
 		})
 	}
 	kind := func(c candidate) linkKind {
-		if hasDefaultRoute(c) && c.kind != linkTunnel && c.kind != linkWireless {
+		switch {
+		case c.kind == linkWireGuard && (hasDefaultRoute(c) || leadsToPeer(c)):
+			return linkTunnel
+		case hasDefaultRoute(c) && c.kind != linkTunnel && c.kind != linkWireless:
 			return linkWired // the host's primary link, whatever its name
 		}
 		return c.kind
 	}
-	best := slices.DeleteFunc(slices.Clone(all), func(c candidate) bool { return kind(c) == linkContainers && !leadsToPeer(c) })
+	// At boot, these have their addresses before DHCP has responded, since they need no network for that.
+	best := slices.DeleteFunc(slices.Clone(all), func(c candidate) bool { return kind(c) <= linkWireGuard && !leadsToPeer(c) })
 	if len(best) == 0 {
 		return Choice{}, errors.New("this host has no address that others can reach; connect it to the network, or set advertise in [site]")
 	}
@@ -139,6 +145,7 @@ func linkKindOf(sysfs string, i *net.Interface) linkKind {
 	}
 	_, notBridge := os.Stat(filepath.Join(sysfs, i.Name, "bridge"))
 	devices, _ := filepath.Glob(filepath.Join(sysfs, i.Name, "lower_*", "device"))
+	uevent, _ := os.ReadFile(filepath.Join(sysfs, i.Name, "uevent"))
 	switch {
 	case len(devices) > 0: // a bridge, bond or VLAN on top of a physical NIC
 		return linkWired
@@ -146,7 +153,9 @@ func linkKindOf(sysfs string, i *net.Interface) linkKind {
 		return linkContainers
 	case notBridge == nil:
 		return linkBridge
-	case i.Flags&net.FlagPointToPoint != 0 || len(i.HardwareAddr) == 0 || hasPrefix("tun tap wg zt tailscale ww ppp usb"):
+	case hasPrefix("wg") || strings.Contains(string(uevent), "DEVTYPE=wireguard\n"):
+		return linkWireGuard
+	case i.Flags&net.FlagPointToPoint != 0 || len(i.HardwareAddr) == 0 || hasPrefix("tun tap zt tailscale ww ppp usb"):
 		return linkTunnel
 	case hasPrefix("veth dummy") || i.Flags&net.FlagRunning == 0:
 		return linkVirtual

@@ -11,10 +11,13 @@ import (
 
 func TestChoose(t *testing.T) {
 	sysfs := t.TempDir()
-	for _, dir := range []string{"br0/bridge", "br0/lower_eth0/device", "mybridge/bridge", "radio/wireless"} {
+	for _, dir := range []string{"br0/bridge", "br0/lower_eth0/device", "mybridge/bridge", "radio/wireless", "hub"} {
 		if err := os.MkdirAll(filepath.Join(sysfs, dir), 0o700); err != nil {
 			t.Fatal(err)
 		}
+	}
+	if err := os.WriteFile(filepath.Join(sysfs, "hub/uevent"), []byte("DEVTYPE=wireguard\nINTERFACE=hub\n"), 0o600); err != nil {
+		t.Fatal(err)
 	}
 	// An asterisk marks the address that has the default route.
 	for _, test := range []struct{ own, peer, want string }{
@@ -36,6 +39,11 @@ func TestChoose(t *testing.T) {
 		{"eth0=10.0.0.5/24 eth1=10.1.0.5/24", "10.1.0.6", "10.1.0.5 (eth1)"},
 		{"eth0=10.0.0.5/24 eth1=10.1.0.5/24", "", "this host has several addresses: 10.0.0.5 (eth0), 10.1.0.5 (eth1); set advertise"},
 		{"docker0=172.17.0.1/16", "", "this host has no address that others can reach"}, // at boot, before DHCP
+		{"wg0=10.99.12.1/32", "", "this host has no address that others can reach"},
+		{"hub=10.99.12.1/32", "10.0.0.6", "this host has no address that others can reach"},
+		{"wg0=10.99.12.1/32 eth0=fd00::5/64", "", "fd00::5 (eth0)"},
+		{"wg0=10.99.12.1/32 *wwan0=100.64.0.2/30", "", "100.64.0.2 (wwan0)"},
+		{"*wg0=10.7.0.2/24", "", "10.7.0.2 (wg0)"},
 	} {
 		var all []candidate
 		var routed netip.Addr
