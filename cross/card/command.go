@@ -344,6 +344,11 @@ func (c *command) siteFiles() (map[string]string, error) {
 	for _, name := range profiles {
 		files[name] = c.site.path(name)
 	}
+	// A profile for one gateway may have its private key. firmware/card/setup knows the name that it gets on the card.
+	own := filepath.Join(c.site.path(gatewaysDir), c.name+".nmconnection")
+	if _, err := os.Lstat(own); !errors.Is(err, fs.ErrNotExist) {
+		files["cistern-gateway.nmconnection"] = own
+	}
 	if c.ca == nil {
 		return files, nil
 	}
