@@ -52,11 +52,14 @@ func (b *board) powerOn(ports map[int]string, options string) {
 	b.t.Cleanup(func() { os.RemoveAll(dir) })
 	b.server, err = nbd.Listen(b.card, filepath.Join(dir, "s"))
 	must(b.t, err)
-	b.vm, err = vm.Start(b.t.Context(), vm.Config{
+	config := vm.Config{
 		Machine: vm.Virt, CPUs: 1, Kernel: filepath.Join(kernel, "vmlinuz"), Disk: b.server.Address(), Forward: ports,
 		CommandLine: "rw console=ttyAMA0 loglevel=3 panic=-1 " + emulatorFriendly + " " + b.options + " " + options,
-	})
-	must(b.t, err)
+	}
+	must(b.t, b.inNetwork(func() (err error) {
+		b.vm, err = vm.Start(b.t.Context(), config)
+		return err
+	}))
 }
 
 // boot starts the machine, and waits for its shell.

@@ -30,6 +30,8 @@ type guest struct {
 	t     *testing.T
 	shell string // its address, or the path of its socket
 	vm    *vm.VM // nil for a container
+
+	network *workstation // the namespace in which the emulator runs; nil for the test's own
 }
 
 // awaitShell waits until the system has booted far enough for its shell to respond.
@@ -89,12 +91,28 @@ func (g *guest) try(script string) (string, error) {
 	return g.tryUntil(ctx, script)
 }
 
-func (g *guest) tryUntil(ctx context.Context, script string) (string, error) {
+func (g *guest) dialShell(ctx context.Context) (c net.Conn, err error) {
 	network := "tcp"
 	if g.vm == nil {
 		network = "unix"
 	}
-	c, err := new(net.Dialer).DialContext(ctx, network, g.shell)
+	err = g.inNetwork(func() (err error) {
+		c, err = new(net.Dialer).DialContext(ctx, network, g.shell)
+		return err
+	})
+	return c, err
+}
+
+// inNetwork calls f in the emulator's network namespace.
+func (g *guest) inNetwork(f func() error) error {
+	if g.network == nil {
+		return f()
+	}
+	return g.network.inNetwork(f)
+}
+
+func (g *guest) tryUntil(ctx context.Context, script string) (string, error) {
+	c, err := g.dialShell(ctx)
 	if err != nil {
 		return "", err
 	}

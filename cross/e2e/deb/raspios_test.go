@@ -133,6 +133,18 @@ var stockFiles = map[string]string{
 	"user-data":   "#cloud-config\n",
 }
 
+// trixieRoot returns a directory containing Debian 13, with these packages and the test shell.
+func trixieRoot(t *testing.T, arch, packages string) string {
+	t.Helper()
+	return unpackRoot(t, cached(t, "trixie-"+arch, packages, func(archive string) {
+		if exec.Command("arch-test", arch).Run() != nil {
+			tool(t, "sh", "-c", "mount -t binfmt_misc none /proc/sys/fs/binfmt_misc; /lib/systemd/systemd-binfmt qemu-aarch64.conf qemu-arm.conf")
+		}
+		tool(t, "env", "QEMU_CPU="+emulatedCPUs[arch],
+			"mmdebstrap", "--arch="+arch, "--variant=minbase", "--aptopt=Acquire::Retries 5", "--include="+packages, "trixie", archive)
+	}))
+}
+
 // raspiosRoot returns a directory containing a Debian 13 system that boots like Raspberry Pi OS and has the
 // test shell.
 func raspiosRoot(t *testing.T, arch string) string {
@@ -141,13 +153,7 @@ func raspiosRoot(t *testing.T, arch string) string {
 	if arch == "amd64" {
 		packages += clientPackages
 	}
-	root := unpackRoot(t, cached(t, "trixie-"+arch, packages, func(archive string) {
-		if exec.Command("arch-test", arch).Run() != nil {
-			tool(t, "sh", "-c", "mount -t binfmt_misc none /proc/sys/fs/binfmt_misc; /lib/systemd/systemd-binfmt qemu-aarch64.conf qemu-arm.conf")
-		}
-		tool(t, "env", "QEMU_CPU="+emulatedCPUs[arch],
-			"mmdebstrap", "--arch="+arch, "--variant=minbase", "--aptopt=Acquire::Retries 5", "--include="+packages, "trixie", archive)
-	}))
+	root := trixieRoot(t, arch, packages)
 	putFiles(t, root, raspiosFiles)
 	const networkStage = "usr/lib/systemd/system/cloud-init-network.service"
 	putFiles(t, root, map[string]string{
