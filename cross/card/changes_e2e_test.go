@@ -31,8 +31,7 @@ type managedSite struct {
 const commandTopic = "cistern.commands.pump-1"
 
 func startManagedSite(t *testing.T) *managedSite {
-	dir := t.TempDir()
-	await.NoError(t, rig.Build(t.Context(), ".", dir, "cistern/agent/cistern")) // before the home directory changes
+	binary := buildGateway(t)
 	port, err := rig.FreePort()
 	await.NoError(t, err)
 	sitePort, err := rig.FreeAddress()
@@ -40,7 +39,7 @@ func startManagedSite(t *testing.T) *managedSite {
 	cluster, err := kfake.NewCluster(kfake.NumBrokers(1))
 	await.NoError(t, err)
 	t.Cleanup(cluster.Close)
-	s := &managedSite{runningSite: &runningSite{workstation: newWorkstation(t), binary: filepath.Join(dir, "cistern"), tlsPort: port, sitePort: sitePort}, files: dir}
+	s := &managedSite{runningSite: &runningSite{workstation: newWorkstation(t), binary: binary, tlsPort: port, sitePort: sitePort}, files: t.TempDir()}
 	s.readReports = readReports
 	s.kafka, err = kgo.NewClient(kgo.SeedBrokers(cluster.ListenAddrs()...))
 	await.NoError(t, err)
@@ -164,7 +163,7 @@ func TestChangesForOfflineSite(t *testing.T) {
 	if out, err := exec.Command(s.binary, "config", "set", "mqtt.route=[{filter='from/elsewhere'}]", "--config", s.config).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	s.command(5, "config apply --merge routes.toml --via-kafka", `not made from its directory`, `other routes than its directory`, `from/elsewhere`)
+	s.command(5, "config apply --merge routes.toml --via-kafka", `its values may differ`, `other routes than its directory`, `from/elsewhere`)
 	before := s.inDirectory("cistern.toml")
 	if strings.Contains(before, "STATE") {
 		t.Errorf("the directory has a change that the site has rejected:\n%s", before)

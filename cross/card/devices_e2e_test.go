@@ -9,6 +9,7 @@ import (
 	"encoding/csv"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -21,6 +22,25 @@ import (
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
 )
+
+// binaryDir has the gateway's binary, which all tests share.
+var binaryDir string
+
+func TestMain(m *testing.M) {
+	defer func() { _ = os.RemoveAll(binaryDir) }()
+	m.Run()
+}
+
+// buildGateway returns the path of that binary. Call it before the home directory changes, which has Go's cache.
+func buildGateway(t *testing.T) string {
+	if binaryDir == "" {
+		dir, err := os.MkdirTemp("", "cistern-")
+		await.NoError(t, err)
+		binaryDir = dir
+		await.NoError(t, rig.Build(t.Context(), ".", dir, "cistern/agent/cistern"))
+	}
+	return filepath.Join(binaryDir, "cistern")
+}
 
 // runningSite is a site of one card, whose gateway runs on this host. Its ports are moved, and mDNS is off.
 type runningSite struct {
@@ -121,10 +141,10 @@ func (s *runningSite) expectRejected(user, password string) {
 // Devices are added before and after the first boot, are kept apart, and stay revoked when the only card is replaced.
 func TestLifeOfDevices(t *testing.T) {
 	dir := t.TempDir()
-	await.NoError(t, rig.Build(t.Context(), ".", dir, "cistern/agent/cistern")) // before the home directory changes
+	binary := buildGateway(t)
 	port, err := rig.FreePort()
 	await.NoError(t, err)
-	s := &runningSite{workstation: newWorkstation(t), binary: filepath.Join(dir, "cistern"), tlsPort: port}
+	s := &runningSite{workstation: newWorkstation(t), binary: binary, tlsPort: port}
 	drive := flash(t, "hostname: pi")
 	s.run("pi", true, drive, "--first")
 	settings := []string{`\d+ with TLS`, `CA +\S+ca\.pem`, `readwrite cmnd/plug-\d/#`}

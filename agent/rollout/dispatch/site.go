@@ -12,6 +12,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"cistern/agent/admin/sitedir"
@@ -74,13 +75,14 @@ func (s *Site) await(ctx context.Context, r *Rollout, patience time.Duration) {
 	defer s.sender.Close()
 	start := time.Now()
 	receiptCtx, stop := context.WithTimeout(ctx, r.Wait)
-	receipts := make(chan error, 1)
+	result := make(chan error, 1)
+	receipts := result // nil once it has been received
 	var response configdata.Response
-	go func() { receipts <- s.readReceipt(receiptCtx, &response) }()
+	var reading sync.WaitGroup
+	reading.Go(func() { result <- s.readReceipt(receiptCtx, &response) })
 	defer func() {
-		if stop(); receipts != nil {
-			<-receipts
-		}
+		stop()
+		reading.Wait()
 	}()
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()

@@ -198,4 +198,3 @@ func TestManySites(t *testing.T) {
 		t.Errorf("got the problems %+v, want none about commands", v.Problems)
 	}
 }
-
