@@ -3356,7 +3356,7 @@ components:
         label:
           type: string
         more_failures:
-          description: '`more_failures` is the number of sites in the groups that Shorten omitted.'
+          description: '`more_failures` is the number of sites in the groups that Shortened omitted.'
           format: int64
           type: integer
         text:
@@ -3380,7 +3380,7 @@ components:
           description: why it was rolled back or rejected
           type: string
         sites:
-          description: sorted; fewer than `count` after Shorten
+          description: sorted; fewer than `count` after Shortened
           items:
             type: string
           nullable: true

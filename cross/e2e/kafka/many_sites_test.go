@@ -128,7 +128,7 @@ func (w *workstation) awaitRollout(toUsers bool, want map[string][]string) {
 }
 
 // Ten sites get the guide's route change and a revocation, each with one command. One of them is offline for so long that Kafka
-// forgets its position. Only the revoked devices are disconnected. It takes about two minutes.
+// forgets its position. Only the revoked devices are disconnected. It takes about 75 s.
 func TestManySites(t *testing.T) {
 	t.Parallel()
 	w := newWorkstation(t)
