@@ -49,6 +49,13 @@ func TestPlaceOfMergedRoutes(t *testing.T) {
 	}
 }
 
+func TestMergedRouteKeepsItsOtherOptions(t *testing.T) {
+	current := Routes{map[string]any{"filter": "a/#", "stream": "old", "key": "{2}"}}
+	if got, want := current.With(routesFor("new", "a/#")).String(), `[{ filter = "a/#", key = "{2}", stream = "new" }]`; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
 // Whatever is merged, no route hides another, the site's own keep their order, and a second merge changes nothing.
 func TestMergedRoutesStayValid(t *testing.T) {
 	all := strings.Fields("a a/b a/c a/+ a/# +/b +/+ b/# b/b + #")

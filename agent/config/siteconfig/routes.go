@@ -1,6 +1,7 @@
 package siteconfig
 
 import (
+	"maps"
 	"slices"
 	"strings"
 
@@ -46,15 +47,17 @@ func (r Routes) index(filter string) int {
 	return slices.IndexFunc(r, func(route any) bool { return filterOf(route) == filter })
 }
 
-// With returns r with more routes. One whose filter exists replaces that route. The first matching route wins, so a new one goes
-// as far up as it can without hiding a narrower one, or overtaking one that precedes it in more.
+// With returns r with more routes, each of which must have a filter. One whose filter exists sets options of that route. The first
+// matching route wins, so a new one goes as far up as it can without hiding a narrower one, or overtaking one that precedes it in more.
 func (r Routes) With(more Routes) Routes {
 	r = slices.Clone(r)
 	next := 0 // follows the previous route in more
 	for _, route := range more {
 		filter := filterOf(route)
 		if i := r.index(filter); i >= 0 {
-			r[i] = route
+			merged := maps.Clone(r[i].(map[string]any)) // both have a filter, so they are tables
+			maps.Copy(merged, route.(map[string]any))
+			r[i] = merged
 			next = i + 1
 			continue
 		}
