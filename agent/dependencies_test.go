@@ -15,8 +15,10 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"cistern/agent/api"
 	"cistern/agent/host/process"
 	"cistern/agent/part"
+	"cistern/agent/site"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
@@ -25,6 +27,7 @@ import (
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
 	"cistern/gossip/controller"
+	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
 	"cistern/gossip/transport/sitekey"
 )
@@ -161,6 +164,10 @@ func structsOf(t *testing.T, options string, whileOpen ...func(*Agent)) structs 
 	a := newAgent(t, withFiles(t, options))
 	a.started = time.Now()
 	a.process.Hangups = make(chan os.Signal)
+	if a.config.IsSite() { // as on a card that starts its site again
+		await.NoError(t, os.MkdirAll(a.config.Gateway.Data, 0o700))
+		await.NoError(t, site.AddressBook{Restarted: a.started}.Save(&a.config))
+	}
 	await.NoError(t, a.open())
 	for _, f := range whileOpen {
 		f(a)
@@ -342,6 +349,26 @@ when_full = "drop_oldest"
 			t.Errorf("the uplink's limits are %s, want %s", got, want)
 		}
 	}).want(t, map[string]any{"drain.beat.interval": 47 * time.Second})
+}
+
+// A card allows no commands for devices. Once it does, their failures are more than notes.
+func TestAllowedCommandsReachTheirParts(t *testing.T) {
+	const card = "[gateway]\nsite = 'plant'\n[uplink.kafka]\nbrokers = ['127.0.0.1:1']\n[downlink]\ntopic = 'commands'\n"
+	next := newAgent(t, card+"allow = ['+/set']").config
+	structsOf(t, card, func(a *Agent) {
+		expect := func(isOptional bool) {
+			t.Helper()
+			d := a.Status()
+			hasInternal := slices.ContainsFunc(d.Streams, func(s api.Stream) bool { return s.Name == metadata.ReceiptsStream && s.Internal })
+			if d.Downlink.RequestsOnly != isOptional || hasInternal != isOptional {
+				t.Errorf("requests only: %t, internal receipts: %t; want %t", d.Downlink.RequestsOnly, hasInternal, isOptional)
+			}
+		}
+		await.NoError(t, a.applyLive(t.Context(), &a.config)) // which creates its streams
+		expect(true)
+		await.NoError(t, a.applyLive(t.Context(), a.config.WithLive(&next)))
+		expect(false)
+	})
 }
 
 // otherConfigs are the types that configure a part, apart from those that are named Config.

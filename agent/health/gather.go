@@ -48,7 +48,7 @@ func (r *Reporter) Status() *api.Document {
 	d.Board = r.describeBoard()
 	d.SiteConfig = r.cfg.Rollouts.Describe()
 	if d.Downlink = r.cfg.Downlink.Status(); d.Downlink != nil {
-		d.Downlink.RequestsOnly = len(r.config.Downlink.Allow) == 0
+		d.Downlink.RequestsOnly = len(r.cfg.Live().Downlink.Allow) == 0
 	}
 	d.Storage.Forecast = r.forecast(d)
 	offline, _ := r.cfg.Roster.Missing(0)

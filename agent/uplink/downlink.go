@@ -28,7 +28,7 @@ func (u *Upstream) CommandSource() (downlink.Source, error) {
 	}
 	c, err := u.kafkaConfig()
 	source := &kafkasource.Source{Client: sink.Client(), ClientConfig: c.Client, Topic: topic, Group: commandGroup(site), SiteID: u.siteID, Fallbacks: sink.Fallbacks(),
-		Wait: commandWait, IsOptional: u.isForRequestsOnly(), Logger: u.log}
+		Wait: commandWait, IsOptional: u.isForRequestsOnly, Logger: u.log}
 	if u.network.Proxy != nil {
 		source.Wait = proxiedCommandWait
 	}
@@ -41,10 +41,11 @@ func (u *Upstream) CommandSource() (downlink.Source, error) {
 // isForRequestsOnly reports whether the site reads a command topic, but allows no commands for devices. That is the
 // default of an SD card, whose Kafka user may lack the permissions for it, so nothing else may depend on it.
 func (u *Upstream) isForRequestsOnly() bool {
-	return u.config.Downlink.Topic != "" && len(u.config.Downlink.Allow) == 0
+	c := &u.cfg.live().Downlink
+	return c.Topic != "" && len(c.Allow) == 0
 }
 
-// isInternal implements api.Stream.Internal.
+// isInternal implements api.Stream.Internal and drain.Config.IsOptional.
 func (u *Upstream) isInternal(stream string) bool {
 	return u.isForRequestsOnly() && metadata.IsDownlink(metadata.Origin(stream))
 }

@@ -323,9 +323,7 @@ func (u *Upstream) drainConfig() drain.Config {
 	if u.config.Uplink.Order == config.OrderLiveFirst {
 		c.Order = drain.OrderLiveFirst
 	}
-	if u.isForRequestsOnly() {
-		c.OptionalStream = metadata.ReceiptsStream
-	}
+	c.IsOptional = u.isInternal
 	return c
 }
 

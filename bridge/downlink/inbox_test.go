@@ -32,6 +32,17 @@ func TestAwaitTimeWaitsOnlyOnce(t *testing.T) {
 	}
 }
 
+// A card that replaces a site's only one may boot long after it was made, and needs the revocations since then.
+func TestNewDiskReadsRequestsSinceItsCard(t *testing.T) {
+	now := time.Now()
+	for since, want := range map[time.Time]time.Duration{{}: DefaultExpiry, now.Add(-time.Hour): DefaultExpiry, now.Add(-240 * time.Hour): 240 * time.Hour} {
+		d := &Downlink{started: now, c: Config{Now: func() (time.Time, TimeSource) { return now, SyncedClock }, RequestsSince: since}}
+		if got, _, err := (&Inbox{d: d}).OldestRelevant(t.Context()); now.Sub(got) != want || err != nil {
+			t.Errorf("since %s: got %s and %v, want %s ago", since, got, err, want)
+		}
+	}
+}
+
 var _ replicatedLog = (*sitelog.Log)(nil)
 
 // laggingLog is a replica with a record that is not known to be committed until a given time.

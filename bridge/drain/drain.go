@@ -43,9 +43,9 @@ type Config struct {
 	// IsUndeclared reports whether a stream has been removed from the config. Its backlog is still sent, but
 	// without one its flows don't contact the upstream. It may be nil.
 	IsUndeclared func(stream string) bool
-	// OptionalStream names a stream that the upstream may deny for the life of the site, or is "". That is not logged as
-	// an error, and the attempts slow down to one per StoppedRetry.
-	OptionalStream string
+	// IsOptional reports whether the upstream may deny a stream for the life of the site. That is not logged as
+	// an error, and the attempts slow down to one per StoppedRetry. It may be nil.
+	IsOptional func(stream string) bool
 	// Address is a hash of the Kafka cluster's configured address, or 0. It tells a cluster that was replaced from a
 	// switch to another one.
 	Address uint32
@@ -116,6 +116,9 @@ func (c Config) withDefaults() Config {
 	}
 	if c.IsStalled == nil {
 		c.IsStalled = func(string) bool { return false }
+	}
+	if c.IsOptional == nil {
+		c.IsOptional = func(string) bool { return false }
 	}
 	if c.IsUndeclared == nil {
 		c.IsUndeclared = func(string) bool { return false }

@@ -16,7 +16,7 @@ func TestDeniedOptionalStreamIsQuiet(t *testing.T) {
 		errors int
 	}{"optional": {StoppedRetry, 0}, "mqtt": {DeniedRetry, 1}} {
 		var log strings.Builder
-		d := New(Config{OptionalStream: "optional"})
+		d := New(Config{IsOptional: func(stream string) bool { return stream == "optional" }})
 		f := &flow{partition: &partition{d: d, id: metadata.PartitionID{Stream: stream}, logger: slog.New(slog.NewTextHandler(&log, nil))}}
 		var delay time.Duration
 		for range 10 {

@@ -325,7 +325,7 @@ type flow struct {
 	seqErrors   sequenceErrors
 	suspects    Range // contains at least one rejected record; see attempt.handleRejection
 	rejectedRun rejectedRun
-	deniedDelay time.Duration // the last delay of Config.OptionalStream
+	deniedDelay time.Duration // the last delay of an optional stream; see Config.IsOptional
 	sizing      sizing
 	unacked     batchBoundaries
 	lingerUntil time.Time // when Config.Linger expires for the oldest pending record; zero if none is lingering
@@ -559,7 +559,7 @@ func (f *flow) checkPosition(before Cursor) error {
 	return nil
 }
 
-func (f *flow) isOptional() bool { return f.id.Stream == f.d.cfg.OptionalStream }
+func (f *flow) isOptional() bool { return f.d.cfg.IsOptional(f.id.Stream) }
 
 // planRetry records a failed attempt and returns how long to wait before the next one.
 func (f *flow) planRetry(err error) time.Duration {

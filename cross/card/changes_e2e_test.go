@@ -134,6 +134,10 @@ func TestLaterCardHasAllChanges(t *testing.T) {
 	s.command(0, "config apply --merge routes.toml --via-kafka", `\+mqtt.route { filter = "tele/\+/STATE"`, `is committed`)
 	s.command(0, "config apply --merge alarms.toml"+direct)
 	s.awaitOutput("fleet", `(?s)revision \d+ is committed \(v2\).*committed \(alarms-\w{6}\)`)
+	s.command(5, "send cmnd/plug-3/POWER ON --device plug-3", `rejected`)
+	s.command(0, "config set downlink.allow=[cmnd/#] --via-kafka", `is committed`)
+	s.command(0, "send cmnd/plug-3/POWER ON --device plug-3", `delivered to plug-3`)
+	plug3.expect(t, "cmnd/plug-3/POWER")
 	if !plug3.IsConnectionOpen() {
 		t.Error("a device that was not revoked has been disconnected")
 	}

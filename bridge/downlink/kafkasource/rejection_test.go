@@ -29,7 +29,7 @@ func TestDeniedSourceRetriesCheaply(t *testing.T) {
 			dials++
 			return network.DialContext(ctx, kind, address)
 		}}
-		s := &Source{Client: kafka.New(config), ClientConfig: config, Topic: "commands", IsOptional: true}
+		s := &Source{Client: kafka.New(config), ClientConfig: config, Topic: "commands", IsOptional: func() bool { return true }}
 		defer s.Client.Close()
 		s.rejection.record(kerr.TopicAuthorizationFailed, true) // the result of the first session, which needs an inbox
 

@@ -36,9 +36,9 @@ type Source struct {
 
 	Wait   time.Duration // maximum wait of a long poll
 	Logger *slog.Logger
-	// IsOptional means that no device waits for commands. A cluster that rejects the source is then asked less and
-	// less often, since that may last for the life of the site.
-	IsOptional bool
+	// IsOptional reports whether no device waits for commands. A cluster that rejects the source is then asked less and
+	// less often, since that may last for the life of the site. It may be nil.
+	IsOptional func() bool
 
 	rejection rejection
 }
@@ -99,7 +99,7 @@ func (s *Source) Read(ctx context.Context, in *downlink.Inbox) error {
 	if err == nil {
 		err = s.newSession(in).run(ctx)
 	}
-	s.rejection.record(err, s.IsOptional)
+	s.rejection.record(err, s.IsOptional != nil && s.IsOptional())
 	return s.withHint(err)
 }
 
