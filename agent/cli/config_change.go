@@ -75,6 +75,11 @@ func (cmd configCommand) run(c *cobra.Command, flags *rolloutFlags, args []strin
 	if change.Next == nil {
 		return printf(c, "nothing to change: the site already has this config\n")
 	}
+	if cmd.edit != nil { // otherwise the operator has had the whole config in view
+		if err := siteconfig.CheckAccessFiles(change.Layers, change.Next, change.Draft.Unsets()); err != nil {
+			return unchanged(err)
+		}
+	}
 	if change.File != "" || len(change.SideEffects) > 0 || restarts {
 		if err := confirmOnTerminal(c, "Roll this out to all gateways?"); err != nil {
 			return err
@@ -84,23 +89,10 @@ func (cmd configCommand) run(c *cobra.Command, flags *rolloutFlags, args []strin
 }
 
 func (cmd configCommand) makeDraft(c *cobra.Command, change *configpush.Change, args []string) error {
-	if cmd.edit == nil { // the operator has the whole config in view
+	if cmd.change != nil {
 		return cmd.change(c, change, args)
 	}
-	var err error
-	if cmd.change != nil {
-		err = cmd.change(c, change, args)
-	} else {
-		err = cmd.editDraft(change, args)
-	}
-	if err != nil {
-		return err
-	}
-	next, err := change.Draft.Document("", 0, 0)
-	if err != nil {
-		return err
-	}
-	return siteconfig.CheckAccessFiles(change.Layers, next, change.Draft.Unsets())
+	return cmd.editDraft(change, args)
 }
 
 func (cmd configCommand) editDraft(change *configpush.Change, args []string) error {

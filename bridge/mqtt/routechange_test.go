@@ -283,6 +283,7 @@ func TestMovedTopicStaysInOrder(t *testing.T) {
 		mover.publish("valve/1", 1, 2, func(p *packet.Publish) { p.Payload = []byte("after") })
 		other.publish("pump/1", 1, 1)
 		time.Sleep(time.Second)
+		synctest.Wait()
 		if n := len(g.store.pending); n != 2 {
 			t.Fatalf("%d records were appended, want the one from before and the other topic's", n)
 		}

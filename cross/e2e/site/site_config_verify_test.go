@@ -127,8 +127,8 @@ func TestSiteConfigRollout(t *testing.T) {
 }
 
 // TestSiteConfigViaUpstream checks that a three-node site finishes each rollout on its own. A change that
-// cuts the uplink is rolled back. A change that works is committed, along with another that joins its
-// rollout. No message is lost. (1 min)
+// cuts the uplink is rolled back. A change that works is committed, and so is one that has waited for its
+// rollout. Changes to users reach all gateways. No message is lost. (1 min)
 func TestSiteConfigViaUpstream(t *testing.T) {
 	t.Parallel()
 	key, err := operator.Generate("anna")
@@ -146,10 +146,10 @@ func TestSiteConfigViaUpstream(t *testing.T) {
 			return err == nil && d.Downlink.Reading
 		})
 	}, "the site to create its topic")
-	set := func(args ...string) (revision int64) {
+	send := func(args ...string) (revision int64) {
 		t.Helper()
-		line := slices.Concat(a.CommandPrefix, []string{programs.Cistern, "config", "set", "--via-kafka", "--wait", "0",
-			"--config", filepath.Join(a.dir, "cistern.toml"), "--operator-key", keyFile}, args) // in a gateway's network, to reach the upstream
+		line := slices.Concat(a.CommandPrefix, []string{programs.Cistern}, args, []string{"--via-kafka", "--wait", "0",
+			"--config", filepath.Join(a.dir, "cistern.toml"), "--operator-key", keyFile}) // in a gateway's network, to reach the upstream
 		out, err := exec.CommandContext(t.Context(), line[0], line[1:]...).CombinedOutput()
 		_, number, _ := strings.Cut(string(out), "revision ") // a notice of the restarts may come first
 		if _, scanErr := fmt.Sscanf(number, "%d", &revision); err != nil || scanErr != nil {
@@ -157,6 +157,7 @@ func TestSiteConfigViaUpstream(t *testing.T) {
 		}
 		return revision
 	}
+	set := func(args ...string) int64 { return send(append([]string{"config", "set"}, args...)...) }
 	awaitOutcome := func(revision int64, state string) (o configdata.Outcome) {
 		t.Helper()
 		poll(t, func() bool {
@@ -185,6 +186,19 @@ func TestSiteConfigViaUpstream(t *testing.T) {
 	if text := s.siteConfig(a).Committed.Text; !strings.Contains(text, "2MiB") || strings.Contains(text, "brokers") {
 		t.Errorf("the site config is\n%s", text)
 	}
+
+	awaitUser := func(exists bool) {
+		for _, g := range s.Gateways {
+			poll(t, func() bool {
+				out, err := g.Run("user")
+				return err == nil && strings.Contains(out, "press-7") == exists
+			}, "the change to the users at "+g.Name)
+		}
+	}
+	send("user", "add", "press-7", "--generate")
+	awaitUser(true)
+	send("user", "remove", "press-7")
+	awaitUser(false)
 	must(t, f.Stop())
 	must(t, s.AwaitInSync(await.Context(t)))
 	checkUpstream(t, s.Site, f)
