@@ -135,6 +135,28 @@ func TestModel(t *testing.T) {
 	}
 }
 
+// The previous leader's update arrives between the new leader's messages and its position, which hides that it was late.
+func TestLateUpdateWithinAnUpdate(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		previous, next := s.start("previous"), s.start("next")
+		defer previous.stop()
+		defer next.stop()
+		s.lead("previous")
+		previous.table.cut()
+		s.publish(0, "state", "old")
+		time.Sleep(2 * updateInterval)
+		s.publish(0, "state", "new")
+		next.table.afterPut.Store(new(func() { previous.table.heal(func(all int) int { return all }) }))
+		s.lead("next")
+		time.Sleep(2 * updateInterval)
+		reader := s.start("reader")
+		defer reader.stop()
+		if got := reader.retained("state")["state"]; got != "new" {
+			t.Errorf("got the retained message %q, want the new one", got)
+		}
+	})
+}
+
 func runModel(t *testing.T, s *site, rng *rand.Rand) {
 	names := []string{"a", "b", "c"}
 	all := map[string]*gateway{}

@@ -226,6 +226,8 @@ func (r *recorder) Flush() {}
 
 // fakeTable is one gateway's view of the site's table. It can be disconnected.
 type fakeTable struct {
+	afterPut atomic.Pointer[func()] // called once, after the next write
+
 	s            *site
 	disconnected bool           // the gateway is disconnected
 	pending      []table.Change // its changes since then
@@ -279,6 +281,9 @@ func (f *fakeTable) Range(prefix string) iter.Seq2[string, []byte] {
 }
 
 func (f *fakeTable) PutAll(_ context.Context, changes []table.Change) {
+	if afterPut := f.afterPut.Swap(nil); afterPut != nil {
+		defer (*afterPut)()
+	}
 	f.s.mu.Lock()
 	defer f.s.mu.Unlock()
 	if f.failures > 0 {

@@ -337,6 +337,12 @@ func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 		// The local table may have been missing the previous leader's last update. It now includes every
 		// update that preceded this one.
 		maps.DeleteFunc(omitted, func(topic string, v value) bool { return !i.needsWrite(topic, v) })
+		// A late update may also have come between the two writes, and the second one has then hidden it.
+		for topic, v := range found {
+			if old, stored := i.c.Table.Get(topic); stored && v.isNewer(old) && i.needsWrite(topic, v) {
+				omitted[topic] = v
+			}
+		}
 		if len(omitted) > 0 {
 			return i.put(ctx, p, g, omitted, next)
 		}
