@@ -192,7 +192,7 @@ func TestSiteConfigViaUpstream(t *testing.T) {
 			poll(t, func() bool {
 				out, err := g.Run("user")
 				return err == nil && strings.Contains(out, "press-7") == exists
-			}, "the change to the users at "+g.Name)
+			}, "the change to the users at %s", g.Name)
 		}
 	}
 	send("user", "add", "press-7", "--generate")
