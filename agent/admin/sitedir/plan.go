@@ -36,11 +36,12 @@ func (p *patch) changesLogin() bool {
 
 // planner turns a [siteconfig.Effect] into a patch.
 type planner struct {
-	dir     *Dir // nil for a site without a directory
-	text    []byte
-	current options
-	effect  siteconfig.Effect
-	patch   patch
+	dir      *Dir // nil for a site without a directory
+	text     []byte
+	current  options
+	effect   siteconfig.Effect
+	patch    patch
+	restored []string // the files in patch that get back the content that the cards have
 }
 
 // plan works out the patch for an effect. It only reads.
@@ -50,10 +51,12 @@ func (d *Dir) plan(e siteconfig.Effect, s *state) (p *planner, err error) {
 		return nil, err
 	}
 	for path, o := range s.Overrides {
-		isUnset := e.Replaces || slices.ContainsFunc(e.Unset, func(table string) bool { return isWithin(path, table) })
-		if isEditedSince := p.current[path] != o.Site; isUnset && !isEditedSince {
+		if isEditedSince := p.current[path] != o.Site; p.unsets(path) && !isEditedSince {
 			p.patch.Options[path] = o.Local
 		}
+	}
+	if err := p.restoreFiles(s.Files); err != nil {
+		return nil, err
 	}
 	values := options{}
 	for path, value := range e.Set {
@@ -73,6 +76,44 @@ func (d *Dir) plan(e siteconfig.Effect, s *state) (p *planner, err error) {
 		p.patch.Options[path] = config.FormatValue(option[path])
 	}
 	return p, nil
+}
+
+// unsets reports whether an option follows the local config again.
+func (p *planner) unsets(path string) bool {
+	_, isSet := p.effect.Set[path]
+	isNamed := slices.ContainsFunc(p.effect.Unset, func(table string) bool { return isWithin(path, table) })
+	return !isSet && (p.effect.Replaces || isNamed)
+}
+
+// restoreFiles gives the files of options that are unset the content that they had before a change overwrote them.
+func (p *planner) restoreFiles(overwritten overrides) error {
+	for path := range p.current {
+		name := p.fileOf(path)
+		o, isOverwritten := overwritten[name]
+		_, getsOtherValue := p.patch.Options[path]
+		if !isOverwritten || !p.unsets(path) || getsOtherValue {
+			continue
+		}
+		content, err := p.read(name)
+		if err != nil {
+			return err
+		}
+		if string(content) == o.Site { // otherwise it was edited since
+			p.patch.Files[name] = []byte(o.Local)
+			p.patch.Options[path] = p.current[path] // see changesLogin
+			p.restored = append(p.restored, name)
+		}
+	}
+	return nil
+}
+
+// fileOf returns the name of the file that an option has now, or "".
+func (p *planner) fileOf(option string) string {
+	if !config.IsFileOption(option) {
+		return ""
+	}
+	name, _ := p.current.parse(option).(string)
+	return strings.TrimPrefix(name, config.PackageDir+"/")
 }
 
 // readConfig returns the text of the directory's config and its options, which are empty if d is nil.
@@ -99,8 +140,7 @@ func (p *planner) placeFile(option, name string) (string, error) {
 		return local, nil
 	}
 	file := p.effect.Files[name]
-	own, _ := p.current.parse(option).(string)
-	own = strings.TrimPrefix(own, config.PackageDir+"/")
+	own := p.fileOf(option)
 	if p.mayOverwrite(option, own) && file.Content != nil {
 		p.patch.Files[own] = file.Content
 		return own, nil
@@ -162,12 +202,15 @@ func (d *Dir) apply(p patch, s *state) (undo patch, err error) {
 	undo = patch{Options: options{}, Files: map[string][]byte{}}
 	for path, value := range p.Options {
 		undo.Options[path] = current[path]
-		s.override(path, current[path], value)
+		s.Overrides.note(path, current[path], value)
 	}
 	var obsolete []string
 	for name, content := range p.Files { // before the config that names them
 		if undo.Files[name], err = d.read(name); err != nil {
 			return undo, err
+		}
+		if undo.Files[name] != nil && content != nil {
+			s.Files.note(name, string(undo.Files[name]), string(content))
 		}
 		if content == nil {
 			obsolete = append(obsolete, name)

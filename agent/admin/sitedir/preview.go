@@ -87,7 +87,9 @@ func (p *planner) diff() (string, error) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.patch.Files)) {
 		content := p.patch.Files[name]
-		fmt.Fprintf(&b, " the file %s is sent\n", name)
+		if !slices.Contains(p.restored, name) {
+			fmt.Fprintf(&b, " the file %s is sent\n", name)
+		}
 		if p.dir == nil || p.current.parse("mqtt.acl_file") != name { // other files may be secret
 			continue
 		}

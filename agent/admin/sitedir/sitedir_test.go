@@ -134,7 +134,7 @@ func TestDirectoryFollowsSite(t *testing.T) {
 	lines := []string{
 		"set log.level=warn", "set log.level=debug", "unset log.level", "unset log",
 		"set mqtt.max_keep_alive=2h", "unset mqtt.max_keep_alive",
-		"set mqtt.acl_file=<topic b", "set mqtt.acl_file=<topic c",
+		"set mqtt.acl_file=<topic b", "set mqtt.acl_file=<topic c", "unset mqtt.acl_file",
 		"set uplink.kafka.tls.ca_file=<one CA", "set uplink.kafka.tls.ca_file=<another CA", "unset uplink.kafka.tls.ca_file",
 		"set uplink.kafka.brokers=[a:1, b:2]", "unset uplink",
 		"set stream.alarms.retention=1d", "set stream.spare.lane=urgent", "unset stream.alarms.retention", "unset stream.spare",
@@ -251,6 +251,21 @@ func TestLoginChangesOnceCommitted(t *testing.T) {
 	d.end(first, configdata.Committed)
 	if got := d.content(config.MainFile); !strings.Contains(got, "second:1") {
 		t.Errorf("got\n%s", got)
+	}
+}
+
+func TestUnsetRestoresTheCardsFile(t *testing.T) {
+	d := newDir(t, cardConfig)
+	for _, step := range []struct{ line, state, want string }{
+		{"set mqtt.acl_file=<topic b", configdata.Committed, "b"},
+		{"set mqtt.acl_file=<topic c", configdata.Committed, "c"},
+		{"unset mqtt.acl_file", configdata.RolledBack, "c"},
+		{"unset mqtt.acl_file", configdata.Committed, "a"},
+	} {
+		d.end(d.send(step.line), step.state)
+		if got := d.content("acl"); got != "topic "+step.want+"\n" {
+			t.Fatalf("%+v: got the ACL %q", step, got)
+		}
 	}
 }
 

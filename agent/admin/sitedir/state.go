@@ -30,14 +30,17 @@ const (
 //
 // Its JSON is stored in the site's directory.
 type state struct {
-	Site      string              `json:"site"`
-	Revision  int64               `json:"revision,omitempty"` // of the latest change to the config
-	Users     []int64             `json:"users,omitempty"`    // the revisions of the latest changes to users that are accounted for
-	Overrides map[string]override `json:"overrides,omitempty"`
-	Pending   []pending           `json:"pending,omitempty"` // oldest first
+	Site      string    `json:"site"`
+	Revision  int64     `json:"revision,omitempty"`  // of the latest change to the config
+	Users     []int64   `json:"users,omitempty"`     // the revisions of the latest changes to users that are accounted for
+	Overrides overrides `json:"overrides,omitempty"` // of options, by path
+	Files     overrides `json:"files,omitempty"`     // of the contents of files, by name
+	Pending   []pending `json:"pending,omitempty"`   // oldest first
 }
 
-// override is an option whose value in the directory came from a change of the site config.
+type overrides map[string]override
+
+// override is a value in the directory that came from a change of the site config.
 //
 // Its JSON is stored in the site's directory.
 type override struct {
@@ -59,21 +62,21 @@ type pending struct {
 	Held *patch `json:"held,omitempty"`
 }
 
-// override notes that an option changes from one value to the next.
-func (s *state) override(path, from, to string) {
-	o, isKnown := s.Overrides[path]
+// note records that a value changes from one to the next.
+func (all overrides) note(key, from, to string) {
+	o, isKnown := all[key]
 	if !isKnown || o.Site != from { // an edit by hand is meant for the cards
 		o.Local = from
 	}
 	o.Site = to
-	s.Overrides[path] = o
+	all[key] = o
 	if o.Site == o.Local {
-		delete(s.Overrides, path)
+		delete(all, key)
 	}
 }
 
 func readState(dir string) (*state, error) {
-	s := &state{Overrides: map[string]override{}}
+	s := &state{Overrides: overrides{}, Files: overrides{}}
 	file := filepath.Join(dir, stateDir, stateFile)
 	if err := atomicfile.ReadJSON(file, s); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%s is damaged, so delete it: %w", file, err)
