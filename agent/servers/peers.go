@@ -36,7 +36,7 @@ func (s *Servers) deliverUnstored(u record.Unstored) {
 // exchangeInterest exchanges the interests of subscribers with the other gateways, until ctx is canceled.
 func (s *Servers) exchangeInterest(ctx context.Context) error {
 	site := s.peers.site
-	c := interest.Site{Peers: s.peers.addresses, Watch: site.Gossip.Watch, Dial: site.Port.Dial, Wears: s.Budget != nil}
+	c := interest.Site{Peers: s.peers.addresses, Watch: site.Gossip.Watch, Dial: site.Port.Dial}
 	return s.Interest.Run(ctx, c, site.Port.Listener(interest.Protocol))
 }
 

@@ -1,10 +1,9 @@
-// Package interest tracks which records somebody in the site is waiting for: a connected MQTT subscriber, a bridge to
-// another broker, or a Kafka consumer. On a disk that wears, only the other records may wait to share a commit; see
-// package ingest.
+// Package interest tracks which records somebody in the site wants. A bridge to another broker, a shared subscription or a
+// Kafka consumer waits for their commit. On a disk that wears, only the other records may wait to share one; see package
+// ingest. Other MQTT subscriptions need no commit; see live.go.
 //
-// Each gateway that lets records wait follows the interests of all others over the site port, and they follow it; see site.go. While it
-// can't follow one of them, for example because that one runs an older version, it assumes that every record is wanted.
-// Every failure thus costs writes rather than latency. None affects durability.
+// Each gateway follows the interests of all others over the site port; see site.go. While it can't follow one of them, it assumes
+// that every record is wanted. Every failure thus costs writes rather than latency. None affects durability.
 //
 // A new interest ends the wait of the records that it matches, on all gateways. A subscription also waits until those
 // are committed ([Registry.Await]), or it would receive a stale retained message, and then messages from before it began.
@@ -32,14 +31,14 @@ type Records interface {
 
 // Registry holds the interests of a site. A nil Registry ignores them.
 type Registry struct {
-	records  Records
-	updating sync.Mutex // held by updatePeers
+	records Records
 
 	// mu is acquired with a lock of records held, so it is never held while calling that.
-	mu        sync.RWMutex
-	local     set
-	peers     map[string]*peer // by name; the gateways that this one has to follow
-	followers map[*follower]struct{}
+	mu            sync.RWMutex
+	local         interests
+	peers         map[string]*peer // the other live gateways, by name
+	followers     map[*follower]struct{}
+	liveAdditions uint64 // on all gateways
 }
 
 // New returns a Registry without interests. Call SetRecords before anything else.
@@ -50,16 +49,17 @@ func New() *Registry {
 // SetRecords sets the records that new interests flush. They depend on IsWanted, so New can't be given them.
 func (r *Registry) SetRecords(records Records) { r.records = records }
 
-// IsWanted reports whether somebody may be waiting for a record with this MQTT topic in this stream. It does not block.
+// IsWanted reports whether somebody may be waiting for the commit of a record with this MQTT topic in this stream. Live
+// interests don't count. It does not block.
 func (r *Registry) IsWanted(stream, topic string) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	for _, p := range r.peers {
-		if !p.isFollowed || p.interests.matches(stream, topic) {
+		if !p.isFollowed || p.interests.waiting.matches(stream, topic) {
 			return true
 		}
 	}
-	return r.local.matches(stream, topic)
+	return r.local.waiting.matches(stream, topic)
 }
 
 // Add registers an interest in the topics that match an MQTT filter, until Remove is called. It does not block.
@@ -77,17 +77,21 @@ func (r *Registry) AddStream(ctx context.Context, name string) {
 // Await registers an interest in filters, until release is called. It returns when this gateway and its followers have
 // committed the matching records that were retained or waiting for others, when ctx is canceled, or after two seconds.
 func (r *Registry) Await(ctx context.Context, filters []string) (release func()) {
+	return r.await(ctx, filters, filterKey)
+}
+
+func (r *Registry) await(ctx context.Context, filters []string, keyOf func(filter string) key) (release func()) {
 	if r == nil || len(filters) == 0 {
 		return func() {}
 	}
 	var fresh set
 	var pending []<-chan struct{}
 	for _, filter := range filters {
-		fresh.add(filterKey(filter))
+		fresh.add(keyOf(filter))
 	}
 	r.mu.Lock()
 	for k := range fresh.counts {
-		r.local.add(k)
+		r.addTo(&r.local, k)
 		r.announce(opAdd, uint64(k)) // even if it is known: under a commit window, a wanted record can be pending too
 	}
 	for f := range r.followers {
@@ -107,7 +111,7 @@ func (r *Registry) Await(ctx context.Context, filters []string) (release func())
 func (r *Registry) Hold(topic string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if k := heldKey(topic); r.local.add(k) {
+	if k := heldKey(topic); r.addTo(&r.local, k) {
 		r.announce(opAdd, uint64(k))
 	}
 }
@@ -139,7 +143,7 @@ func (r *Registry) isHeldElsewhere(topic string) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	for _, p := range r.peers {
-		if p.interests.counts[heldKey(topic)] > 0 {
+		if p.interests.waiting.counts[heldKey(topic)] > 0 {
 			return true
 		}
 	}
@@ -151,7 +155,7 @@ func (r *Registry) add(k key) {
 		return
 	}
 	r.mu.Lock()
-	isNew := r.local.add(k)
+	isNew := r.addTo(&r.local, k)
 	if isNew {
 		r.announce(opAdd, uint64(k))
 		r.announce(opFlush, 0)
@@ -170,7 +174,7 @@ func (r *Registry) remove(k key) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.local.remove(k) {
+	if r.local.setOf(k).remove(k) {
 		r.announce(opRemove, uint64(k))
 	}
 }

@@ -108,7 +108,7 @@ func (p pipe) ConnectionState() tls.ConnectionState {
 	return tls.ConnectionState{PeerCertificates: chain, VerifiedChains: [][]*x509.Certificate{chain}}
 }
 
-// site connects gateways with pipes. Only the disk of gateway "a" wears.
+// site connects gateways with pipes.
 type site struct {
 	t       *testing.T
 	changed chans.Watchers
@@ -136,7 +136,7 @@ func (s *site) setLive(name string, isLive bool) {
 func (s *site) start(name string) *gateway {
 	g := &gateway{Registry: New(), name: name, conns: make(chan net.Conn, 8), closed: make(chan struct{}), flushed: make(chan struct{}, 1), committed: make(chan struct{})}
 	g.SetRecords(g)
-	c := Site{Watch: s.changed.Watch, Dial: s.dialFrom(name), Wears: name == "a", Peers: func() map[string]string {
+	c := Site{Watch: s.changed.Watch, Dial: s.dialFrom(name), Peers: func() map[string]string {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		others := maps.Clone(s.live)
@@ -285,7 +285,7 @@ func TestAwait(t *testing.T) {
 				}
 				subscriber.mu.RLock()
 				defer subscriber.mu.RUnlock()
-				if len(subscriber.local.counts) > 0 {
+				if len(subscriber.local.waiting.counts) > 0 {
 					t.Error("the interest outlives its release")
 				}
 			})

@@ -24,6 +24,9 @@ const (
 	isStream    shape = 1 << 30 // the key stands for all records of a stream, and the CRC is that of its name
 	isHeld      shape = 1 << 31 // the key matches nothing, and has the CRC of a topic or a client; see Registry.Hold and AddPublisher
 
+	// isLive marks the filter of a live interest. Version 0.10.0, which delivers only from the log, takes it for any filter.
+	isLive = isStream | isHeld
+
 	// maxShapes bounds the time to match a topic. A set with more shapes matches everything.
 	maxShapes = 64
 )
@@ -50,6 +53,10 @@ func filterKey(filter string) key {
 	k, _ := s.keyOf("", filter)
 	return k
 }
+
+func liveKey(filter string) key { return filterKey(filter) | isLive.key(0) }
+
+func (k key) isLive() bool { return k.shape()&isLive == isLive }
 
 func streamKey(stream string) key {
 	return isStream.key(crc32.ChecksumIEEE(record.UnsafeBytes(stream)))

@@ -39,9 +39,6 @@ type Site struct {
 	Watch func() (changed <-chan struct{}, cancel func())
 	// Dial opens a connection to a site port.
 	Dial func(ctx context.Context, addr, protocol string) (net.Conn, error)
-	// Wears is set if this gateway lets records wait. Otherwise it follows only the gateways that follow it, to learn
-	// what they hold.
-	Wears bool
 }
 
 // peer is a gateway that this one follows. isFollowed and interests are guarded by Registry.mu.
@@ -50,7 +47,7 @@ type peer struct {
 	stop    context.CancelFunc
 
 	isFollowed bool // interests is complete
-	interests  set
+	interests  interests
 }
 
 // follower is a gateway that follows this one. The fields from output onward are guarded by Registry.mu.
@@ -88,22 +85,16 @@ func (r *Registry) Run(ctx context.Context, site Site, ln net.Listener) error {
 		}
 		f := r.addFollower(conn)
 		goroutines.Go(func() { r.serve(running, f) })
-		r.updatePeers(running, site, &goroutines)
 	}
 }
 
 // updatePeers starts following the gateways that have appeared, and drops those that are gone.
 func (r *Registry) updatePeers(ctx context.Context, site Site, goroutines *sync.WaitGroup) {
-	r.updating.Lock() // so that an older list of peers is not applied last
-	defer r.updating.Unlock()
 	live := site.Peers()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	isFollower := map[string]bool{}
 	for f := range r.followers {
-		name := transport.PeerName(f.conn)
-		isFollower[name] = true
-		if _, isLive := live[name]; !isLive { // its devices are about to subscribe here
+		if _, isAlive := live[transport.PeerName(f.conn)]; !isAlive { // its devices are about to subscribe here
 			go f.conn.Close() // it may block
 		}
 	}
@@ -114,7 +105,7 @@ func (r *Registry) updatePeers(ctx context.Context, site Site, goroutines *sync.
 		}
 	}
 	for name, address := range live {
-		if r.peers[name] == nil && (site.Wears || isFollower[name]) {
+		if r.peers[name] == nil {
 			ctx, stop := context.WithCancel(ctx)
 			p := &peer{address: address, stop: stop}
 			r.peers[name] = p
@@ -199,8 +190,10 @@ func (r *Registry) addFollower(conn net.Conn) *follower {
 	f := &follower{conn: conn, hasOutput: make(chan struct{}, 1), pending: map[uint64]chan struct{}{}}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for k := range r.local.counts {
-		f.send(opAdd, uint64(k))
+	for _, s := range []set{r.local.waiting, r.local.live} {
+		for k := range s.counts {
+			f.send(opAdd, uint64(k))
+		}
 	}
 	f.send(opFlush, 0)
 	r.followers[f] = struct{}{}
@@ -237,7 +230,7 @@ func (r *Registry) follow(ctx context.Context, site Site, name string, p *peer) 
 			backoff.Reset()
 		}
 		p.isFollowed = false
-		p.interests = set{}
+		p.interests = interests{}
 		r.mu.Unlock()
 	}
 }
@@ -279,10 +272,11 @@ func (r *Registry) applyGroup(in io.Reader, p *peer) (added set, group uint64, e
 			if k.shape() != isHeld { // no opFlush follows those
 				added.add(k)
 			}
-			p.interests.remove(k) // a key may be announced repeatedly
-			p.interests.add(k)
+			if p.interests.setOf(k).counts[k] == 0 { // a key may be announced repeatedly
+				r.addTo(&p.interests, k)
+			}
 		case opRemove:
-			p.interests.remove(k)
+			p.interests.setOf(k).remove(k)
 		case opFlush:
 			p.isFollowed = true
 		}

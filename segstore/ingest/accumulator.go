@@ -51,6 +51,9 @@ type Config struct {
 	// Interest knows who waits for which records. If it is nil, no record waits for others.
 	Interest Interest
 
+	// Watch returns the Watcher of a partition. It may be nil.
+	Watch func(metadata.PartitionID) Watcher
+
 	// CheckLarge returns an error if any gateway cannot store a batch of this size. It is called for records
 	// larger than metadata.MaxBatchBytes in streams that are not drained. If it is nil, such records are
 	// rejected.
@@ -71,6 +74,9 @@ type Sender struct {
 	Patience time.Duration
 	// HasUnacked means that the client can't be told this record's result before those of earlier records.
 	HasUnacked bool
+
+	// IsLive means that subscribers may receive the record ahead of its commit. Only the [Watcher] uses it.
+	IsLive bool
 
 	// Reviewer is nil if the record is stored however long it has waited.
 	Reviewer Reviewer
@@ -98,6 +104,7 @@ type Accumulator struct {
 type partition struct {
 	id        metadata.PartitionID
 	collector *collector
+	watcher   Watcher // nil without Config.Watch
 
 	config metadata.StreamConfig
 	open   *pendingBatch // the batch that the next record goes into; nil if there is none
@@ -217,6 +224,9 @@ func (a *Accumulator) addPartition(id metadata.PartitionID) (*partition, error) 
 		go u.complete()
 	}
 	p := &partition{id: id, collector: u, config: config}
+	if a.cfg.Watch != nil {
+		p.watcher = a.cfg.Watch(id)
+	}
 	a.partitions[id] = p
 	return p, nil
 }

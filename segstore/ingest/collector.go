@@ -146,6 +146,9 @@ func (c *collector) append(ctx context.Context, from *Sender, p *partition, r *b
 	}
 	b.waiters = append(b.waiters, waiter{completion, seq})
 	p.appended++
+	if p.watcher != nil && p.watcher.Queued(*from, r) {
+		from.Patience = 0
+	}
 	isRetained := r.IsRetained()
 	b.hasRetained = b.hasRetained || isRetained
 	if drawn != nil {

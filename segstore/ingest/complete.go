@@ -112,6 +112,7 @@ func (c *collector) releaseBatch(s *sentBatch) {
 	}
 	c.hold(s.partition, -s.bytes)
 	s.partition.completed += s.appended
+	s.tellWatcher()
 	c.overdraft.add(-1, s.draws...)
 	c.removeTopics(s)
 	c.sharing.noteCommit(time.Since(s.takenAt))
