@@ -107,9 +107,14 @@ func (g *Gateway) Set(table, key string, value any) error {
 
 // DelayFlushes makes each fsync and fdatasync of the gateway take longer, which requires strace. Call it before Start.
 func (g *Gateway) DelayFlushes(delay time.Duration) {
-	// With -D, strace execs the gateway and traces it from a child. With --seccomp-bpf, other system calls stay fast.
-	g.CommandPrefix = append(g.CommandPrefix, "strace", "-D", "-f", "--seccomp-bpf", "-qq", "-o", os.DevNull, "-e", "trace=fsync,fdatasync",
-		"-e", "signal=none", "-e", fmt.Sprint("inject=fsync,fdatasync:delay_enter=", delay.Microseconds()))
+	g.CommandPrefix = append(g.CommandPrefix, DelayFlushesPrefix(delay)...)
+}
+
+// DelayFlushesPrefix returns a prefix for any command line that has the effect of [Gateway.DelayFlushes].
+func DelayFlushesPrefix(delay time.Duration) []string {
+	// With -D, strace execs the command and traces it from a child. With --seccomp-bpf, other system calls stay fast.
+	return []string{"strace", "-D", "-f", "--seccomp-bpf", "-qq", "-o", os.DevNull, "-e", "trace=fsync,fdatasync",
+		"-e", "signal=none", "-e", fmt.Sprint("inject=fsync,fdatasync:delay_enter=", delay.Microseconds())}
 }
 
 // CollectGarbage makes the gateway collect garbage twice, which also empties its sync.Pools.
