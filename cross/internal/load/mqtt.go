@@ -1,5 +1,5 @@
-// Package load is a load generator for MQTT servers. Its clients publish JSON records with QoS 1 over MQTT
-// 3.1.1 and measure the latency of each PUBACK. Start with [Run].
+// Package load is a load generator for MQTT servers. Its clients publish JSON records over MQTT 3.1.1, by
+// default with QoS 1, and measure the latency of each PUBACK. Start with [Run].
 //
 // The clients are designed to use little CPU time, because they share a host with the server. For clients
 // that reconnect and check for lost messages, see cross/internal/rig.
@@ -17,8 +17,11 @@ import (
 const (
 	connectPacket   = 0x10
 	connackPacket   = 0x20
+	publishQoS0     = 0x30
 	publishQoS1     = 0x32
 	pubackPacket    = 0x40
+	subscribePacket = 0x82
+	subackPacket    = 0x90
 	pingreqPacket   = 0xc0
 	pingrespPacket  = 0xd0
 	keepAlive       = 60 // seconds
@@ -97,13 +100,18 @@ func (c *client) handshake(id string) error {
 	return nil
 }
 
-// queue buffers a PUBLISH packet until the next flush.
+// queue buffers a PUBLISH packet until the next flush. With id 0, it has QoS 0.
 func (c *client) queue(id uint16, now time.Time) {
 	c.queueMessage(id, c.topic, c.pool[c.next], now)
 	c.next = (c.next + 1) % len(c.pool)
 }
 
 func (c *client) queueMessage(id uint16, topic string, payload []byte, now time.Time) {
+	if id == 0 {
+		c.out = appendLength(append(c.out, publishQoS0), 2+len(topic)+len(payload))
+		c.out = append(appendString(c.out, topic), payload...)
+		return
+	}
 	c.out = append(c.out, publishQoS1)
 	c.out = appendLength(c.out, 2+len(topic)+2+len(payload))
 	c.out = appendString(c.out, topic)

@@ -3,8 +3,10 @@ package load
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -26,6 +28,10 @@ type Load struct {
 	Warmup        time.Duration
 	Duration      time.Duration // not including the warm-up
 	AtStartAndEnd func()        // called at the start and at the end of Duration; may be nil
+
+	// QoS0 makes each client write InFlight messages at a time, as fast as the server reads them. Rate is
+	// ignored. Nothing is acknowledged, so the Result has no messages: count them at the server.
+	QoS0 bool
 
 	dial func(address string) (net.Conn, error) // defaults to TCP
 }
@@ -83,10 +89,13 @@ func Run(ctx context.Context, l Load) (Result, error) {
 	)
 	for i := range l.Clients {
 		running.Go(func() {
-			if l.Rate > 0 {
+			switch {
+			case l.QoS0:
+				failed[i] = connections[i].publishQoS0(l.InFlight, until)
+			case l.Rate > 0:
 				offset := time.Duration(float64(time.Second) / l.Rate * float64(i) / float64(l.Clients))
 				failed[i] = connections[i].publishAtRate(l.Rate, offset, &tallies[i])
-			} else {
+			default:
 				failed[i] = publishAll(connections[i:i+connsPerClient], &tallies[i])
 			}
 		})
@@ -174,6 +183,21 @@ func publishAll(connections []*client, t *tally) error {
 		}
 	}
 	return nil
+}
+
+// publishQoS0 writes batches of messages until the deadline, which may cut the last one short.
+func (c *client) publishQoS0(batch int, deadline time.Time) error {
+	_ = c.conn.SetWriteDeadline(deadline)
+	for {
+		for range batch {
+			c.queue(0, time.Time{})
+		}
+		if err := c.flush(); errors.Is(err, os.ErrDeadlineExceeded) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+	}
 }
 
 // publishAtRate publishes at the given rate with one message in flight. A late PUBACK delays the next
