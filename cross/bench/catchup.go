@@ -69,7 +69,7 @@ func (p *plan) drainBacklog(ctx context.Context, link referenceLink, nodes, back
 
 // buildBacklog warms up the uplink, cuts it, and stores n readings as single-record batches.
 func (c *cell) buildBacklog(ctx context.Context, n int) error {
-	leader, err := c.leader(ctx) // publishing to the leader is fastest
+	leader, err := leaderOf(ctx, c.site) // publishing to the leader is fastest
 	if err != nil {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
@@ -115,7 +116,12 @@ func bytesPerRecord(dir string, stored int64) (float64, error) {
 type startPeer func(ctx context.Context, c *cell, dir string) (string, error)
 
 func startQueuingMosquitto(ctx context.Context, c *cell, dir string) (string, error) {
-	return mqttCase{inflight: defaultInflight}.startMosquitto(ctx, c, fmt.Sprintf("persistence true\npersistence_location %s/\n", dir))
+	return mqttCase{inflight: defaultInflight}.startMosquitto(ctx, c, mosquittoPersistence(dir))
+}
+
+// mosquittoPersistence returns the settings of the Debian package, which saves its state every 30 minutes.
+func mosquittoPersistence(dir string) string {
+	return fmt.Sprintf("persistence true\npersistence_location %s/\n", dir)
 }
 
 func (p *plan) startNATS(ctx context.Context, c *cell, dir string) (string, error) {
@@ -136,7 +142,7 @@ func (p *plan) buildNATS(ctx context.Context) error {
 }
 
 // runNATS starts a nats-server and returns its MQTT address. config must enable JetStream.
-func (p *plan) runNATS(config string, replicas int) (*rig.Process, string, error) {
+func (p *plan) runNATS(config string, replicas int, commandPrefix ...string) (*rig.Process, string, error) {
 	port, err := rig.FreePort()
 	if err != nil {
 		return nil, "", err
@@ -148,8 +154,14 @@ func (p *plan) runNATS(config string, replicas int) (*rig.Process, string, error
 	if err := os.WriteFile(file, []byte(config), 0o644); err != nil {
 		return nil, "", err
 	}
-	process, err := rig.Start(nil, filepath.Join(p.dir, "nats-server"), "-c", file)
+	process, err := startBroker(commandPrefix, filepath.Join(p.dir, "nats-server"), file)
 	return process, address, err
+}
+
+// startBroker starts NATS or Mosquitto. See rig.Gateway for commandPrefix.
+func startBroker(commandPrefix []string, program, configFile string) (*rig.Process, error) {
+	argv := slices.Concat(commandPrefix, []string{program, "-c", configFile})
+	return rig.Start(nil, argv[0], argv[1:]...)
 }
 
 func (p *plan) measurePeerDiskSpace(ctx context.Context, start startPeer) (bytesPerReading float64, err error) {

@@ -49,7 +49,7 @@ func (p *plan) measureFailover(ctx context.Context, link referenceLink, readings
 		return r, err
 	}
 	defer c.close()
-	leader, err := c.leader(ctx)
+	leader, err := leaderOf(ctx, c.site)
 	if err != nil {
 		return r, err
 	}
@@ -112,7 +112,7 @@ func (c *cell) injectFaults(ctx context.Context, leader *rig.Gateway, readings i
 	}
 	// Kafka now holds records whose acknowledgment is still in flight, which is the hardest case for the next
 	// leader.
-	if current, err := c.leader(ctx); err != nil || current != leader {
+	if current, err := leaderOf(ctx, c.site); err != nil || current != leader {
 		return 0, cmp.Or(err, errors.New("the leader changed before the kill, perhaps because the host is overloaded; run it again"))
 	}
 	leader.Kill()

@@ -126,5 +126,5 @@ func percentile(messages []*message, percent int, of func(*message) time.Duratio
 		sorted[i] = of(m)
 	}
 	slices.Sort(sorted)
-	return sorted[(len(sorted)*percent+99)/100-1]
+	return sorted[max(0, (len(sorted)*percent+99)/100-1)]
 }

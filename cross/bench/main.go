@@ -1,7 +1,8 @@
 // Command bench benchmarks Cistern and prints the tables in README.md, followed by each figure and its goal.
 //
 // By default it measures the reference workload, with real gateways and a real upstream behind a slow link
-// (see reference.go). The -journal, -drain and -kafka flags each measure a single component instead.
+// (see reference.go). The -journal, -drain and -kafka flags each measure a single component instead, and
+// -saturation compares the throughput of two gateway binaries.
 //
 // The journal is compared with a baseline on the same device. The baseline, "ring", is the simplest possible
 // durable journal: a preallocated file with one write and one fdatasync per group of appends. It has no
@@ -14,6 +15,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -40,6 +42,7 @@ type plan struct {
 	duration time.Duration // duration of each measurement
 	quick    bool
 	binary   string // path of the gateway binary; empty until it is built
+	baseline string // path of a gateway binary to compare with; may be empty
 
 	workload
 
@@ -74,6 +77,9 @@ var drainSections = []section{
 // kafkaSections are the Kafka client benchmarks. They require Java and Maven.
 var kafkaSections = []section{{"apache", apacheKafka}}
 
+// saturationSections compare two gateway binaries.
+var saturationSections = []section{{"saturation", saturation}}
+
 func main() { tool.Main("bench", run) }
 
 func run(ctx context.Context, args []string) error {
@@ -83,16 +89,23 @@ func run(ctx context.Context, args []string) error {
 	if len(args) == 2 && args[0] == smallboard.CardArgument {
 		return smallboard.ServeCard(args[1])
 	}
-	p := plan{out: os.Stdout, rounds: 3, duration: 1200 * time.Millisecond}
+	p := plan{out: os.Stdout, duration: 1200 * time.Millisecond}
 	journal := flag.Bool("journal", false, "measure the journal instead of the reference workload")
 	drain := flag.Bool("drain", false, "measure only the drain instead of the reference workload")
 	kafka := flag.Bool("kafka", false, "compare Kafka client throughput on a gateway and on Apache Kafka")
+	paired := flag.Bool("saturation", false, "compare the maximum MQTT throughput with that of -baseline")
 	parts := flag.String("part", "", "comma-separated sections; the reference workload has "+names(referenceSections)+" (default: all)")
 	flag.StringVar(&p.binary, "cistern", "", "the gateway's binary `file` (default: compiled from this source tree)")
+	flag.StringVar(&p.baseline, "baseline", "", "the gateway binary `file` that dashboard and -saturation compare with")
+	flag.Func("rounds", "`number` of repetitions in -journal, -drain and -saturation (default: 3; 5 in -saturation)", positive(&p.rounds))
 	p.defineFlags()
 	flag.BoolVar(&p.quick, "quick", false, "run one short round as a smoke test; the results are meaningless")
 	flag.StringVar(&p.dir, "dir", "build/bench-data", "directory on the disk to measure")
 	flag.Parse()
+	if *paired {
+		p.rounds = cmp.Or(p.rounds, saturationRounds)
+	}
+	p.rounds = cmp.Or(p.rounds, 3)
 	if p.quick {
 		p.rounds = 1
 		p.duration = 50 * time.Millisecond
@@ -106,6 +119,8 @@ func run(ctx context.Context, args []string) error {
 		all = drainSections
 	case *kafka:
 		all = kafkaSections
+	case *paired:
+		all = saturationSections
 	default:
 		reference = true
 	}

@@ -103,7 +103,7 @@ func (m mqttCase) startBridge(ctx context.Context, c *cell) (string, error) {
 
 // startMosquitto starts a broker that runs until the cell is closed, and returns its address. Its queues are
 // unlimited, because by default it would drop all but 1,000 messages.
-func (m mqttCase) startMosquitto(ctx context.Context, c *cell, extraConfig string) (string, error) {
+func (m mqttCase) startMosquitto(ctx context.Context, c *cell, extraConfig string, commandPrefix ...string) (string, error) {
 	program, err := rig.FindMosquitto()
 	if err != nil {
 		return "", fmt.Errorf("%w; ARGS='-part live,catch-up,board,failover,outage' runs without it", err)
@@ -119,7 +119,7 @@ func (m mqttCase) startMosquitto(ctx context.Context, c *cell, extraConfig strin
 	if err := os.WriteFile(file, []byte(config), 0o644); err != nil {
 		return "", err
 	}
-	process, err := rig.Start(nil, program, "-c", file)
+	process, err := startBroker(commandPrefix, program, file)
 	if err != nil {
 		return "", err
 	}

@@ -135,7 +135,7 @@ func (p *plan) chooseRadioCells() (cells []*radioCell, err error) {
 			}
 			c := &radioCell{plan: p, scenario: scenario, sender: sender, siteName: fmt.Sprint("site-", len(all))}
 			all = append(all, c.String())
-			if p.rows == nil || p.rows.MatchString(c.String()) {
+			if p.selects(c.String()) {
 				cells = append(cells, c)
 			}
 		}

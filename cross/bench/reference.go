@@ -29,6 +29,7 @@ var referenceSections = []section{
 	{"failover", failover},
 	{"disk", diskSpace},
 	{"wear", flashWear},
+	{"dashboard", dashboard},
 	{"outage", outage},
 }
 
@@ -54,7 +55,7 @@ type workload struct {
 	backlog int // if nonzero, overrides the backlogs of the links and the board
 	standin bool
 
-	rows     *regexp.Regexp // if not nil, selects rows of the "radio" and "wear" sections
+	rows     *regexp.Regexp // if not nil, selects rows of the sections that have named rows
 	readings int            // if nonzero, overrides outageReadings
 
 	dataFile string
@@ -85,7 +86,7 @@ func (w *workload) defineFlags() {
 	flag.Func("rate", "`readings` per second in live, failover and disk (default: 4, 100 and on LTE 1,000; 1,000 in failover)", positive(&w.rate))
 	flag.Func("backlog", "`readings` in the backlog of catch-up, mqtt, radio and board (default: depends on the link)", positive(&w.backlog))
 	flag.Func("readings", "`number` of readings in outage (default: 10,000,000)", positive(&w.readings))
-	flag.Func("row", "only the rows of radio and wear that match this `regexp`, such as idle or 'loss, Cistern' (default: all)", func(text string) (err error) {
+	flag.Func("row", "only the rows of radio, wear, dashboard and -saturation that match this `regexp`, such as idle or 'loss, Cistern' (default: all)", func(text string) (err error) {
 		w.rows, err = regexp.Compile(text)
 		return err
 	})
@@ -107,6 +108,9 @@ func (w *workload) String() string {
 		"The run fails unless all readings of each row arrive exactly once, ordered per topic.",
 		n, w.data.Name, payloadBytes/n, len(w.data.Split(maxDevices)), upstream)
 }
+
+// selects reports whether -row selects the row with this name.
+func (w *workload) selects(name string) bool { return w.rows == nil || w.rows.MatchString(name) }
 
 func (w *workload) close() {
 	if w.kafka != nil {
@@ -244,17 +248,17 @@ func (c *cell) sendFirst(ctx context.Context) error {
 	return c.awaitDrained(ctx)
 }
 
-// leader returns the gateway that leads the partition with the readings.
-func (c *cell) leader(ctx context.Context) (*rig.Gateway, error) {
-	if len(c.site.Gateways) == 1 {
-		return c.site.Gateway, nil
+// leaderOf returns the gateway that leads the partition with the readings.
+func leaderOf(ctx context.Context, site *rig.Site) (*rig.Gateway, error) {
+	if len(site.Gateways) == 1 {
+		return site.Gateway, nil
 	}
-	v, err := c.site.View(ctx)
+	v, err := site.View(ctx)
 	if err != nil {
 		return nil, err
 	}
 	if p := v.Partitions[metadata.PartitionID{Stream: kafkaTopic}]; p != nil {
-		for _, g := range c.site.Gateways {
+		for _, g := range site.Gateways {
 			if g.Name == p.Leader {
 				return g, nil
 			}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,7 +9,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -18,7 +18,6 @@ import (
 	"cistern/cross/internal/load"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/retry"
-	"cistern/segstore"
 )
 
 const (
@@ -37,94 +36,89 @@ const (
 
 // wearLoad is a row of the table. Each device publishes one reading per second.
 type wearLoad struct {
-	name      string
-	nodes     int
-	devices   int
-	qos       byte // with 2, the devices have sessions
-	retain    bool
-	noisy     bool    // the readings are not from the data set, but random values in 50 to 250 bytes
-	dashboard bool    // a client subscribes to # from the start
-	spent     bool    // the gateways start without an allowance
-	slow      bool    // each flush takes slowFlush, and the p99 of the PUBACKs has resendAfter as its goal
-	goal      float64 // GB a day, or 0
+	name       string
+	nodes      int
+	partitions int // 0 means the default stream
+	devices    int
+	qos        byte // with 2, the devices have sessions
+	retain     bool
+	noisy      bool          // the readings are not from the data set, but random values in 50 to 250 bytes
+	dashboard  bool          // a client subscribes to # from the start
+	spent      bool          // the gateways start without an allowance
+	flush      time.Duration // added to each flush
+	goal       float64       // GB a day, or 0
 }
 
 var wearLoads = []wearLoad{
 	{name: "a lone sensor", nodes: 1, devices: 1, qos: 1},
 	{name: "10 devices", nodes: 1, devices: 10, qos: 1, goal: 1},
-	{name: "100 devices", nodes: 1, devices: 100, qos: 1, goal: 1},
 	{name: "100 devices, retained", nodes: 1, devices: 100, qos: 1, retain: true, goal: 1},
-	{name: "100 devices, dashboard", nodes: 1, devices: 100, qos: 1, dashboard: true},
 	{name: "10 devices, QoS 0", nodes: 1, devices: 10, goal: 0.5},
 	{name: "100 devices, QoS 0", nodes: 1, devices: 100, goal: 0.5},
 	{name: "100 devices, QoS 0, random values", nodes: 1, devices: 100, noisy: true, goal: 0.5},
-	{name: "three nodes, 100 devices", nodes: 3, devices: 100, qos: 1, goal: 3},
 	{name: "three nodes, 300 devices, dashboard, allowance spent", nodes: 3, devices: 300, qos: 1, dashboard: true, spent: true, goal: budgetGB},
 	{name: "three nodes, 60 devices, QoS 2, allowance spent", nodes: 3, devices: 60, qos: 2, spent: true, goal: budgetGB},
-	{name: "100 devices, slow flushes", nodes: 1, devices: 100, qos: 1, slow: true},
-	{name: "three nodes, 100 devices, slow flushes", nodes: 3, devices: 100, qos: 1, slow: true},
+	{name: "100 devices, slow flushes", nodes: 1, devices: 100, qos: 1, flush: slowFlush},
+	{name: "three nodes, 100 devices, slow flushes", nodes: 3, devices: 100, qos: 1, flush: slowFlush},
 }
 
 // wearPhases holds the length of each phase of a measurement, in seconds.
 type wearPhases struct {
 	warmUp     int
-	counted    int // for the bytes written and the PUBACK latency
-	subscribed int // for the subscriber latency; separate, because a subscription causes more commits
+	counted    int // for the bytes written, the CPU time, the PUBACK latency and a dashboard's latency
+	subscribed int // for the subscriber latency of a load whose counted phase has no subscriber; may be 0
 }
 
 func (w wearPhases) total() int { return w.warmUp + w.counted + w.subscribed }
 
 type wearResult struct {
-	gbPerDay  float64 // on the disk with the most writes
+	gbPerDay  float64       // on the disk with the most writes
+	cpu       time.Duration // per reading, summed over the nodes
 	all       []*message
 	counted   []*message // published in that phase
-	delivered []*message // to the subscriber, in the last phase
+	delivered []*message // those whose subscriber latency counts
+
+	// deliveryErr is set unless the subscriber received each message exactly once, ordered per device.
+	deliveryErr error
 }
+
+// The kernel writes back dirty metadata after 30 s. That is a visible share of what Cistern writes, but not of what
+// NATS does, which therefore needs less time.
+const (
+	cisternWarmUp = 35
+	peerWarmUp    = 3
+	peerCounted   = 12
+)
 
 // flashWear measures how much gateways with a write budget write per day, and how long devices and subscribers wait.
 func flashWear(ctx context.Context, p *plan) error {
-	loads := slices.DeleteFunc(slices.Clone(wearLoads), func(l wearLoad) bool { return p.rows != nil && !p.rows.MatchString(l.name) })
-	if slices.ContainsFunc(loads, func(l wearLoad) bool { return l.slow }) {
-		if _, err := exec.LookPath("strace"); err != nil {
-			return fmt.Errorf("the rows with slow flushes need strace; install it, or select other rows with -row: %w", err)
-		}
-	}
-	if _, err := p.gatewayBinary(ctx); err != nil {
+	loads := p.selectLoads(wearLoads)
+	if err := p.prepareWear(ctx, loads); err != nil {
 		return err
 	}
-	if err := rig.Build(ctx, ".", p.dir, "cistern/cross/internal/fakekafka/standin"); err != nil {
-		return err
-	}
-	if err := p.buildNATS(ctx); err != nil {
-		return err
-	}
-	// The kernel writes back dirty metadata after 30 s. That is a visible share of what Cistern writes, but not of what
-	// NATS does, which therefore needs less time.
 	quick := wearPhases{1, 3, 3}
-	ourPhases := fullOrQuick(p, wearPhases{35, 90, 15}, quick)
-	theirPhases := fullOrQuick(p, wearPhases{3, 12, 15}, quick)
+	ourPhases := fullOrQuick(p, wearPhases{cisternWarmUp, 90, 15}, quick)
+	theirPhases := fullOrQuick(p, wearPhases{peerWarmUp, peerCounted, 15}, quick)
 	t := newTable(p.out, "Flash wear", fmt.Sprintf("Each device publishes one reading per second. The write budget is %d GB a day. "+
 		"Bytes are counted for %d s at each node's block device, and the highest figure is shown. NATS syncs each write, but does not store QoS 0. "+
 		"Slow flushes take %v.", budgetGB, ourPhases.counted, slowFlush),
 		"load", "server", "GB a day", "goal", "PUBACK p50 ms", "p99 ms", "subscriber p50 ms", "p99 ms")
-	ours, err := p.measureEach(ctx, loads, ourPhases, p.cisternWear)
+	ours, err := p.measureEach(ctx, loads, ourPhases, p.cisternServer("Cistern", p.binary))
 	if err != nil {
 		return err
 	}
-	theirs, err := p.measureEach(ctx, loads, theirPhases, p.natsWear)
+	nats := p.natsServer()
+	theirs, err := p.measureEach(ctx, loads, theirPhases, nats)
 	if err != nil {
-		return fmt.Errorf("NATS: %w", err)
+		return err
 	}
 	for i, l := range loads {
-		goal := "–"
-		if l.goal > 0 {
-			goal = fmt.Sprint(l.goal)
-			p.figure("wear, "+l.name+": GB a day", ours[i].gbPerDay, atMost(l.goal))
-		}
-		t.row(append([]any{l.name, "Cistern", ours[i].gbPerDay, goal}, ours[i].latencies(l)...)...)
-		if l.slow {
+		t.row(append([]any{l.name, "Cistern", ours[i].gbPerDay, p.wearGoal("wear", l, ours[i])}, ours[i].latencies(l)...)...)
+		if l.flush > 0 {
 			p.figure("wear, "+l.name+": PUBACK p99 ms", ours[i].puback(99), atMost(millis(resendAfter)))
-			continue // see natsWear
+		}
+		if !nats.supports(l) {
+			continue
 		}
 		t.row(append([]any{"", "NATS", theirs[i].gbPerDay, ""}, theirs[i].latencies(l)...)...)
 		if l.qos > 0 {
@@ -133,6 +127,20 @@ func flashWear(ctx context.Context, p *plan) error {
 		}
 	}
 	return nil
+}
+
+// selectLoads returns the loads that -row selects.
+func (p *plan) selectLoads(all []wearLoad) []wearLoad {
+	return slices.DeleteFunc(slices.Clone(all), func(l wearLoad) bool { return !p.selects(l.name) })
+}
+
+// wearGoal records the figure for the bytes written, if the load has a goal, and returns the goal's cell.
+func (p *plan) wearGoal(section string, l wearLoad, r wearResult) string {
+	if l.goal == 0 {
+		return "–"
+	}
+	p.figure(section+", "+l.name+": GB a day", r.gbPerDay, atMost(l.goal))
+	return fmt.Sprint(l.goal)
 }
 
 func (r wearResult) puback(percent int) float64 {
@@ -145,14 +153,19 @@ func (r wearResult) delivery(percent int) float64 {
 
 // latencies returns the last four cells of a row.
 func (r wearResult) latencies(l wearLoad) []any {
-	if l.qos == 0 {
-		return []any{"–", "–", tenths(r.delivery(50)), tenths(r.delivery(99))}
+	cells := []any{"–", "–", "–", "–"}
+	if l.qos > 0 {
+		cells[0], cells[1] = tenths(r.puback(50)), tenths(r.puback(99))
 	}
-	return []any{tenths(r.puback(50)), tenths(r.puback(99)), tenths(r.delivery(50)), tenths(r.delivery(99))}
+	if len(r.delivered) > 0 {
+		cells[2], cells[3] = tenths(r.delivery(50)), tenths(r.delivery(99))
+	}
+	return cells
 }
 
-// measureEach measures all loads at the same time, since each needs little CPU time.
-func (p *plan) measureEach(ctx context.Context, loads []wearLoad, phases wearPhases, measure func(context.Context, *wearRun) (wearResult, error)) ([]wearResult, error) {
+// measureEach measures all loads at the same time, since each needs little CPU time. The result is zero for a load
+// that the server does not support.
+func (p *plan) measureEach(ctx context.Context, loads []wearLoad, phases wearPhases, server wearServer) ([]wearResult, error) {
 	results := make([]wearResult, len(loads))
 	failed := make([]error, len(loads))
 	var running, publishing sync.WaitGroup
@@ -165,13 +178,21 @@ func (p *plan) measureEach(ctx context.Context, loads []wearLoad, phases wearPha
 				publishing.Wait()
 			})
 			defer w.close()
+			if !server.supports(l) {
+				return
+			}
 			var err error
-			if results[i], err = measure(ctx, w); err != nil {
-				failed[i] = fmt.Errorf("%s: %w", l.name, err)
+			if results[i], err = server.measure(ctx, w); err != nil {
+				failed[i] = fmt.Errorf("%s, %s: %w", l.name, server.name, err)
 			}
 		})
 	}
 	running.Wait()
+	for i, r := range results {
+		if r.deliveryErr != nil { // for Cistern, measure has failed as well
+			p.figures = append(p.figures, fmt.Sprintf("fault: %s, %s: %v", loads[i].name, server.name, r.deliveryErr))
+		}
+	}
 	return results, errors.Join(failed...)
 }
 
@@ -182,6 +203,7 @@ type wearRun struct {
 	data      *dataset.Set
 	disks     []*rig.Disk
 	addresses []string
+	processes []*rig.Process
 
 	// awaitOthers waits until all runs have finished publishing. Cleaning up earlier would add to their latencies.
 	awaitOthers func()
@@ -206,128 +228,6 @@ func (w *wearRun) close() {
 	for _, disk := range w.disks {
 		disk.Close()
 	}
-}
-
-func (p *plan) cisternWear(ctx context.Context, w *wearRun) (r wearResult, err error) {
-	site, err := p.startWearGateways(ctx, w)
-	if err != nil {
-		return r, err
-	}
-	defer site.Close()
-	for _, g := range site.Gateways {
-		if err := awaitListening(ctx, g.Address, g.Process()); err != nil {
-			return r, err
-		}
-		w.addresses = append(w.addresses, g.Address)
-	}
-	if r, err = w.measure(ctx); err != nil {
-		return r, err
-	}
-	return r, verifyDrained(ctx, site.Upstream, r.all)
-}
-
-// verifyDrained checks that the messages reach the upstream exactly once and in order.
-func verifyDrained(ctx context.Context, upstream *rig.Upstream, messages []*message) error {
-	err := poll(ctx, hangTimeout, func() bool {
-		n, _ := upstream.Count(ctx, kafkaTopic) // an error counts as 0
-		return n >= int64(len(messages))
-	})
-	if err != nil {
-		return fmt.Errorf("readings are missing upstream: %w", err)
-	}
-	ledger := rig.NewLedger()
-	for _, m := range messages {
-		ledger.Published(m.topic, m.seq, m.payload)
-		ledger.Acked(m.topic, m.seq)
-	}
-	result, err := upstream.Compare(ctx, ledger, kafkaTopic)
-	if err != nil {
-		return err
-	}
-	return checkExactlyOnce(result)
-}
-
-func (p *plan) startWearGateways(ctx context.Context, w *wearRun) (*rig.Site, error) {
-	binaries := rig.Binaries{Cistern: p.binary, Upstream: filepath.Join(p.dir, "standin")}
-	config := fmt.Sprintf("[storage]\ndaily_write_budget = \"%dGB\"\n", budgetGB)
-	newDataDir := func() (string, error) {
-		dir, err := w.addDisk()
-		if err == nil && w.spent {
-			err = spendAllowance(dir)
-		}
-		return dir, err
-	}
-	delayFlushes := func(g *rig.Gateway) error {
-		if w.slow {
-			g.DelayFlushes(slowFlush)
-		}
-		return nil
-	}
-	if w.nodes == 1 {
-		dir, err := newDataDir()
-		if err != nil {
-			return nil, err
-		}
-		return rig.StartSite(ctx, binaries, dir, config, delayFlushes)
-	}
-	return rig.StartMembers(ctx, binaries, w.nodes, config, delayFlushes, func(g *rig.Gateway) error {
-		dir, err := newDataDir()
-		if err != nil {
-			return err
-		}
-		return os.Symlink(dir, g.Data)
-	})
-}
-
-// spendAllowance creates a store that has used up its allowance of four daily budgets, as ingest.Budget records it.
-// If that format changes, the row misses its goal.
-func spendAllowance(dir string) error {
-	store, err := segstore.Open(segstore.Config{Dir: dir})
-	if err != nil {
-		return err
-	}
-	store.State().Put("budget/spent", fmt.Append(nil, int64(4*budgetGB*1e9)))
-	return store.Close()
-}
-
-// natsWear measures NATS JetStream. A subscriber that is offline makes it keep the readings.
-func (p *plan) natsWear(ctx context.Context, w *wearRun) (r wearResult, err error) {
-	if w.slow { // the rows are about Cistern's wait for a shared commit, and have no peer
-		return r, nil
-	}
-	routes := make([]string, w.nodes)
-	for i := range routes {
-		if routes[i], err = rig.FreeAddress(); err != nil {
-			return r, err
-		}
-	}
-	for _, route := range routes {
-		dir, err := w.addDisk()
-		if err != nil {
-			return r, err
-		}
-		cluster := ""
-		if w.nodes > 1 {
-			cluster = fmt.Sprintf("cluster { name: bench, listen: %q, routes: [nats://%s] }\n", route, strings.Join(routes, ", nats://"))
-		}
-		process, address, err := p.runNATS(fmt.Sprintf("jetstream { store_dir: %q, sync_interval: always }\n%s", dir, cluster), w.nodes)
-		if err != nil {
-			return r, err
-		}
-		defer process.Kill()
-		w.addresses = append(w.addresses, address)
-	}
-	starting, cancel := context.WithTimeout(ctx, hangTimeout)
-	defer cancel()
-	for _, address := range w.addresses {
-		if err := load.AwaitAck(starting, address); err != nil {
-			return r, err
-		}
-	}
-	if err := addOfflineSubscriber(w.addresses[0]); err != nil {
-		return r, err
-	}
-	return w.measure(ctx)
 }
 
 // measure runs a load through all w.phases.
@@ -371,17 +271,26 @@ func (w *wearRun) measure(ctx context.Context) (r wearResult, err error) {
 		})
 	}
 	_ = retry.Sleep(ctx, time.Duration(w.phases.warmUp)*time.Second) // countWrites returns the error
-	if r.gbPerDay, err = w.countWrites(ctx, w.phases.counted); err != nil {
+	cpuBefore, beforeErr := w.cpuTime()
+	countedFrom := time.Now()
+	r.gbPerDay, err = w.countWrites(ctx, w.phases.counted)
+	cpuAfter, afterErr := w.cpuTime()
+	if err := cmp.Or(err, beforeErr, afterErr); err != nil {
 		return r, err
 	}
-	watched := devices
-	if !w.dashboard {
+	countedUntil := time.Now()
+	var watched []*sensor
+	var subscribed time.Time
+	switch {
+	case w.dashboard:
+		watched = devices
+	case w.phases.subscribed > 0:
 		watched = devices[:min(w.devices, watchedDevices)]
 		if err := wait(subscriber.Subscribe(watchedFilter, 1, deliveries.add)); err != nil {
 			return r, err
 		}
+		subscribed = time.Now()
 	}
-	subscribed := time.Now()
 	running.Wait()
 	w.awaitOthers()
 	if err := context.Cause(ctx); err != nil {
@@ -392,14 +301,37 @@ func (w *wearRun) measure(ctx context.Context) (r wearResult, err error) {
 		r.all = append(r.all, d.messages...)
 		r.counted = append(r.counted, d.messages[w.phases.warmUp:][:w.phases.counted]...)
 	}
-	for _, d := range watched {
-		for _, m := range d.messages {
-			if m.sent.After(subscribed) {
-				r.delivered = append(r.delivered, m)
-			}
-		}
+	r.cpu = (cpuAfter - cpuBefore) / time.Duration(max(1, len(sentBetween(r.all, countedFrom, countedUntil))))
+	if len(watched) == 0 {
+		return r, nil
 	}
-	return r, deliveries.await(ctx, r.delivered)
+	var published []*message
+	for _, d := range watched {
+		published = append(published, d.messages...)
+	}
+	expected := sentBetween(published, subscribed, time.Now())
+	if err := deliveries.await(ctx, expected); err != nil {
+		return r, err
+	}
+	r.delivered = sentBetween(expected, countedFrom, time.Now())
+	r.deliveryErr = deliveries.verify(published, expected)
+	return r, nil
+}
+
+func sentBetween(messages []*message, from, until time.Time) []*message {
+	return slices.DeleteFunc(slices.Clone(messages), func(m *message) bool { return m.sent.Before(from) || m.sent.After(until) })
+}
+
+// cpuTime returns the CPU time that all nodes have used.
+func (w *wearRun) cpuTime() (total time.Duration, err error) {
+	for _, process := range w.processes {
+		u, err := process.Usage()
+		if err != nil {
+			return 0, err
+		}
+		total += u.CPU
+	}
+	return total, nil
 }
 
 // countWrites reads the counters of the disks once a second, and returns the highest rate in GB a day.
@@ -484,31 +416,6 @@ func (d *sensor) publish(ctx context.Context, l wearLoad, start time.Time) error
 			return errors.Join(fmt.Errorf("no PUBACK for %s", m.topic), token.Error())
 		}
 		m.acked = time.Now()
-	}
-	return nil
-}
-
-// deliveryLog records when a subscriber received each message. Its topic and payload identify a message.
-type deliveryLog struct{ times sync.Map }
-
-func (d *deliveryLog) add(_ mqtt.Client, m mqtt.Message) {
-	d.times.LoadOrStore(m.Topic()+string(m.Payload()), time.Now())
-}
-
-// await waits until the subscriber has received the messages, and sets their time of arrival.
-func (d *deliveryLog) await(ctx context.Context, messages []*message) error {
-	if len(messages) == 0 {
-		return errors.New("the devices finished before the subscription was acknowledged")
-	}
-	for _, m := range messages {
-		err := poll(ctx, hangTimeout, func() (ok bool) {
-			at, _ := d.times.Load(m.topic + string(m.payload))
-			m.arrived, ok = at.(time.Time)
-			return ok
-		})
-		if err != nil {
-			return fmt.Errorf("the subscriber did not receive %s: %w", m.payload, err)
-		}
 	}
 	return nil
 }
