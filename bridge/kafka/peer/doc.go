@@ -36,8 +36,8 @@
 // When a connection closes, all sent and queued batches fail with ErrUnreachable, in order. This package
 // never resends a batch on its own, because only the caller knows which one has to go first. A leader accepts
 // a gateway's batches only on that gateway's newest connection. Otherwise delayed packets from a killed
-// process could be stored after the batches of its successor. A custom tagged field carries the sender's cluster
-// generation; see [replica.Append].
+// process could be stored after the batches of its successor. Custom tagged fields carry the sender's cluster
+// generation and the batches' delay; see [replica.Append].
 //
 // # Fetch, version 12
 //

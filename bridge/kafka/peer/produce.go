@@ -34,24 +34,24 @@ func (c *call) sort() {
 const (
 	generationTag = 0x637b // replica.Append.Generation
 	sentAtTag     = 0x637c // when it was sent, in nanoseconds since the sender began to connect; see transit
+	delayTag      = 0x637d // the shortest replica.Append.Delay of its batches, in nanoseconds
 )
 
 // encoder builds Produce requests. It reuses a request's memory once the request has been written.
 type encoder struct {
 	req        kmsg.ProduceRequest
 	partitions []kmsg.ProduceRequestTopicPartition
-	generation int64     // in the tags of req
-	start      time.Time // of the clock for sentAtTag
+	generation int64         // in the tags of req
+	delay      time.Duration // likewise
+	start      time.Time     // of the clock for sentAtTag
 }
 
 func (e *encoder) request(batches []*replica.Append) *kmsg.ProduceRequest {
 	e.req.Acks = int16(metadata.AcksAll)
 	if len(batches) > 0 {
 		e.req.Acks = int16(requestAcks(batches[0].Acks))
-	}
-	if len(batches) > 0 && batches[0].Generation != e.generation {
-		e.generation = batches[0].Generation
-		setOffset(&e.req.UnknownTags, generationTag, e.generation)
+		mostUrgent := slices.MinFunc(batches, func(a, b *replica.Append) int { return cmp.Compare(a.Delay, b.Delay) })
+		e.setTags(batches[0].Generation, mostUrgent.Delay)
 	}
 	setOffset(&e.req.UnknownTags, sentAtTag, 1+int64(time.Since(e.start))) // 0 would omit it
 	e.req.TimeoutMillis = int32(ProduceWait.Milliseconds())
@@ -66,6 +66,18 @@ func (e *encoder) request(batches []*replica.Append) *kmsg.ProduceRequest {
 		t.Partitions = e.partitions[len(e.partitions)-len(t.Partitions)-1:]
 	}
 	return &e.req
+}
+
+// setTags updates the tagged fields that rarely change.
+func (e *encoder) setTags(generation int64, delay time.Duration) {
+	if generation == e.generation && delay == e.delay {
+		return
+	}
+	e.generation = generation
+	e.delay = delay
+	e.req.UnknownTags = kmsg.Tags{} // kmsg can't remove a single one
+	setOffset(&e.req.UnknownTags, generationTag, generation)
+	setOffset(&e.req.UnknownTags, delayTag, int64(delay))
 }
 
 // release drops the references to the batches of the last request.

@@ -66,6 +66,34 @@ func TestProduce(t *testing.T) {
 	})
 }
 
+// A batch waits at the leader no longer than its own delay allows, whatever was sent with it or before it.
+func TestProduceCarriesTheShortestDelay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const ms = time.Millisecond
+		var got []time.Duration
+		local, remote := startTLS(t, &service{produce: func(batches []*replica.Append) {
+			for _, a := range batches {
+				got = append(got, a.Delay)
+			}
+			ackAll(batches)
+		}})
+		p := startPeers(t, Config{Dial: local})
+		o := newCollector(t)
+		for n, delays := range [][]time.Duration{{10 * ms}, {0}, {10 * ms, 5 * ms}, {10 * ms, 0}} {
+			var batches []*replica.Append
+			for i, delay := range delays {
+				batches = append(batches, o.batch("stream", int32(i), metadata.AcksAll, n))
+				batches[i].Delay = delay
+			}
+			p.Produce(remote, batches)
+			o.next(len(batches))
+		}
+		if want := []time.Duration{10 * ms, 0, 5 * ms, 5 * ms, 0, 0}; !slices.Equal(got, want) {
+			t.Errorf("got the delays %v, want %v", got, want)
+		}
+	})
+}
+
 // acksOf returns the acks setting for batch n. It changes every five batches.
 func acksOf(n int) metadata.Acks { return metadata.Acks(n/5%3 - 1) }
 

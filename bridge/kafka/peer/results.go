@@ -56,6 +56,7 @@ func newResults(timeout time.Duration) *results {
 func (rs *results) add(in *kmsg.ProduceRequest, respond func(kmsg.Response)) (batches []*replica.Append) {
 	req := &request{respond: respond}
 	generation := getOffset(&in.UnknownTags, generationTag)
+	delay := time.Duration(getOffset(&in.UnknownTags, delayTag))
 	for _, t := range in.Topics {
 		req.pending += len(t.Partitions)
 	}
@@ -82,7 +83,7 @@ func (rs *results) add(in *kmsg.ProduceRequest, respond func(kmsg.Response)) (ba
 				continue
 			}
 			done := func(a *replica.Append) { rs.done(r, a) }
-			batches = append(batches, &replica.Append{Partition: r.partition(), Batch: p.Records, Acks: metadata.Acks(in.Acks), Generation: generation, Done: done})
+			batches = append(batches, &replica.Append{Partition: r.partition(), Batch: p.Records, Acks: metadata.Acks(in.Acks), Delay: delay, Generation: generation, Done: done})
 		}
 	}
 	return batches
