@@ -4,6 +4,7 @@
 //
 // Each gateway follows the interests of all others over the site port; see site.go. While it can't follow one of them, it assumes
 // that every record is wanted. Every failure thus costs writes rather than latency. None affects durability.
+// The same connections announce the site's shared commits ([Registry.AnnounceCommit]).
 //
 // A new interest ends the wait of the records that it matches, on all gateways. A subscription also waits until those
 // are committed ([Registry.Await]), or it would receive a stale retained message, and then messages from before it began.
@@ -32,6 +33,7 @@ type Records interface {
 // Registry holds the interests of a site. A nil Registry ignores them.
 type Registry struct {
 	records Records
+	join    func(lane string) // see OnCommit; nil if no record waits here
 
 	// mu is acquired with a lock of records held, so it is never held while calling that.
 	mu            sync.RWMutex

@@ -18,6 +18,7 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/base/chans"
+	"cistern/gossip/metadata"
 )
 
 func TestSetMatchesLikeMQTT(t *testing.T) {
@@ -75,6 +76,7 @@ type gateway struct {
 	stop      func()
 	flushed   chan struct{} // signaled when Flush matches the record
 	committed chan struct{} // closed by the test
+	joined    chan string   // the lanes of the other gateways' commits
 }
 
 func (g *gateway) Flush(match func(stream, topic string) bool) []<-chan struct{} {
@@ -136,6 +138,8 @@ func (s *site) setLive(name string, isLive bool) {
 func (s *site) start(name string) *gateway {
 	g := &gateway{Registry: New(), name: name, conns: make(chan net.Conn, 8), closed: make(chan struct{}), flushed: make(chan struct{}, 1), committed: make(chan struct{})}
 	g.SetRecords(g)
+	g.joined = make(chan string, 8)
+	g.OnCommit(func(lane string) { g.joined <- lane })
 	c := Site{Watch: s.changed.Watch, Dial: s.dialFrom(name), Peers: func() map[string]string {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -228,6 +232,30 @@ func TestInterestsReachAllGateways(t *testing.T) {
 			publisher.expectWanted(t, where+", after that left", false)
 		})
 	}
+}
+
+func TestCommitsAreAnnouncedToTheOtherGateways(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, a, b := newPair(t)
+		c := s.start("c")
+		time.Sleep(time.Second)
+		for _, lane := range metadata.Lanes {
+			a.AnnounceCommit(lane)
+			for _, other := range []*gateway{b, c} {
+				if got := <-other.joined; got != lane {
+					t.Errorf("%s joins a commit in the lane %q, want %q", other.name, got, lane)
+				}
+			}
+		}
+		a.mu.Lock()
+		a.announce(opCommit, uint64(len(metadata.Lanes))) // a later version may have more lanes
+		a.announce(opCommit+1, 0)                         // and more operations
+		a.mu.Unlock()
+		synctest.Wait()
+		if n := len(a.joined) + len(b.joined) + len(c.joined); n > 0 || a.countFollowers() != 2 {
+			t.Errorf("got %d more announcements and %d followers, want 0 and 2", n, a.countFollowers())
+		}
+	})
 }
 
 func TestEverythingIsWantedWhileAGatewayIsNotFollowed(t *testing.T) {

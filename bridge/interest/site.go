@@ -6,11 +6,13 @@ import (
 	"encoding/binary"
 	"io"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
 	"cistern/gossip/base/chans"
 	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
 	"cistern/gossip/transport"
 )
 
@@ -19,13 +21,14 @@ import (
 // A follower connects to a gateway and receives its interests, followed by their changes. Each message is an operation
 // and a big-endian 64-bit argument. opFlush ends a group of changes. The follower responds with that argument once it has
 // committed the records that match the keys which the group has added. Responses may come in any order, so that a
-// partition without a leader delays only its own subscribers.
+// partition without a leader delays only its own subscribers. A follower ignores operations that it does not know.
 const Protocol = "cistern-interest/1"
 
 const (
 	opFlush byte = iota // the argument identifies the group, or is 0 if it needs no response
 	opAdd               // the argument is a key
 	opRemove
+	opCommit // the argument is an index into metadata.Lanes; see Registry.AnnounceCommit
 
 	// followerTimeout keeps a follower that hangs from delaying every subscription.
 	followerTimeout = 2 * commitTimeout
@@ -115,6 +118,14 @@ func (r *Registry) updatePeers(ctx context.Context, site Site, goroutines *sync.
 }
 
 // ---- The gateway that has the interests ----
+
+// AnnounceCommit tells the other gateways that a shared commit is starting in a lane, so that their waiting records join
+// it. It does not block.
+func (r *Registry) AnnounceCommit(lane string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.announce(opCommit, uint64(slices.Index(metadata.Lanes, lane)))
+}
 
 // announce sends a message to all followers. r.mu must be held.
 func (r *Registry) announce(op byte, argument uint64) {
@@ -211,6 +222,16 @@ func (r *Registry) removeFollower(f *follower) {
 
 // ---- The follower ----
 
+// OnCommit sets the function that is called when another gateway announces a commit. It must be called before Run, and
+// join must not block.
+func (r *Registry) OnCommit(join func(lane string)) { r.join = join }
+
+func (r *Registry) joinCommit(lane uint64) {
+	if r.join != nil && lane < uint64(len(metadata.Lanes)) {
+		r.join(metadata.Lanes[lane])
+	}
+}
+
 // follow keeps p up to date until ctx is canceled. Errors are not logged, since the site reports its broken links.
 func (r *Registry) follow(ctx context.Context, site Site, name string, p *peer) {
 	backoff := retry.Backoff{Min: 100 * time.Millisecond, Max: 10 * time.Second}
@@ -266,6 +287,10 @@ func (r *Registry) applyGroup(in io.Reader, p *peer) (added set, group uint64, e
 		}
 		op := message[0]
 		argument := binary.BigEndian.Uint64(message[1:])
+		if op == opCommit {
+			r.joinCommit(argument)
+			continue
+		}
 		r.mu.Lock()
 		switch k := key(argument); op {
 		case opAdd:
