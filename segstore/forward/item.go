@@ -17,6 +17,7 @@ type Item struct {
 	Records  int32
 	Acks     metadata.Acks
 	Deferred time.Duration // as in ingest.Batch
+	Delay    time.Duration // as in ingest.Batch
 	Owner    any           // for the caller's use; ignored by the queue
 
 	// Review, if not nil, is like ingest.Batch.Review. An item with no records left completes without an error.

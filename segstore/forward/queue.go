@@ -208,6 +208,7 @@ func (q *Queue) send(now time.Time) {
 		a.Partition = q.partition
 		a.Batch = it.Data
 		a.Acks = acks
+		a.Delay = it.Delay
 		it.sent = true
 		it.attempts++
 		q.inFlight = append(q.inFlight, a)

@@ -55,7 +55,7 @@ func (f *Forwarder) addRoute(id metadata.PartitionID) *route {
 func (r *route) submit(b *ingest.Batch, release func(error)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	it := &Item{Data: b.Data, Records: int32(b.Records), Acks: b.Acks, Deferred: b.Deferred, Owner: b, Offset: -1, release: release}
+	it := &Item{Data: b.Data, Records: int32(b.Records), Acks: b.Acks, Deferred: b.Deferred, Delay: b.Delay, Owner: b, Offset: -1, release: release}
 	if at, ok := b.CheckedAt(); ok {
 		it.Review = b.Review
 		it.CheckedAt = at

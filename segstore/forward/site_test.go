@@ -21,7 +21,7 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// testSite is a three-node site in one process, with a simulated network and simulated disks. Everything else
+// testSite is a site in one process, with a simulated network and simulated disks. Everything else
 // is real. It runs in a synctest bubble, so it measures only the simulated delays and not the speed of the
 // host.
 type testSite struct {
@@ -39,7 +39,7 @@ type testSite struct {
 	stop    context.CancelFunc
 }
 
-const sitePartitions = 6 // each gateway leads two
+const sitePartitions = 6 // each of three gateways leads two
 
 // siteGateway is one gateway of a testSite.
 type siteGateway struct {
@@ -48,6 +48,8 @@ type siteGateway struct {
 	replicas *replica.Manager
 	f        *Forwarder
 	acc      *ingest.Accumulator
+
+	lastProduce chan struct{} // closed when the latest request to it has arrived; guarded by testSite.mu
 }
 
 // propose applies a metadata change on all gateways.
@@ -100,11 +102,20 @@ func (s *testSite) Read(ctx context.Context, to metadata.Member, r *replica.Read
 }
 
 func (s *testSite) Produce(to metadata.Member, batches []*replica.Append) {
+	arrived := make(chan struct{})
+	s.mu.Lock()
+	previous := s.gateways[to.ID-1].lastProduce
+	s.gateways[to.ID-1].lastProduce = arrived
+	s.mu.Unlock()
 	go func() {
+		defer close(arrived)
 		s.sleepDelay()
+		if previous != nil { // requests arrive in order
+			<-previous
+		}
 		var received []*replica.Append
 		for _, a := range batches {
-			received = append(received, &replica.Append{Partition: a.Partition, Batch: a.Batch, Acks: a.Acks, Done: func(response *replica.Append) {
+			received = append(received, &replica.Append{Partition: a.Partition, Batch: a.Batch, Acks: a.Acks, Delay: a.Delay, Done: func(response *replica.Append) {
 				go func() {
 					s.sleepDelay()
 					a.BaseOffset, a.Err = response.BaseOffset, response.Err
@@ -116,10 +127,12 @@ func (s *testSite) Produce(to metadata.Member, batches []*replica.Append) {
 	}()
 }
 
-func newSite(t testing.TB, delay time.Duration) *testSite {
+func newSite(t testing.TB, delay time.Duration) *testSite { return newSiteOf(t, 3, 0, delay) }
+
+func newSiteOf(t testing.TB, gateways int, window, delay time.Duration) *testSite {
 	ctx, stop := context.WithCancel(t.Context())
 	s := &testSite{t: t, delay: delay, used: sitePartitions, pause: 1, image: metadata.NewImage(), stop: stop, rng: rand.New(rand.NewPCG(siteSeed, 0))}
-	for i := range 3 {
+	for i := range gateways {
 		g := &siteGateway{card: vfstest.NewSlowDisk(vfs.OS)}
 		var err error
 		if g.store, err = segstore.Open(segstore.Config{Dir: t.TempDir(), FS: g.card, MaxBytes: 64 << 20}); err != nil {
@@ -147,7 +160,7 @@ func newSite(t testing.TB, delay time.Duration) *testSite {
 		g.acc = ingest.New(ingest.Config{Store: g.store, Journal: g.f})
 	}
 	c := metadata.DefaultStreamConfig("s")
-	c.Partitions, c.MinInsync, c.CommitWindow, c.Replicas, c.Codec = sitePartitions, 2, 0, 3, metadata.CodecNone // encoders are pooled and can't be shared across bubbles
+	c.Partitions, c.MinInsync, c.CommitWindow, c.Replicas, c.Codec = sitePartitions, 2, window, gateways, metadata.CodecNone // encoders are pooled and can't be shared across bubbles
 	if r := s.propose(metadata.Change{PutStream: &metadata.PutStream{Config: c}}); r.Err() != nil {
 		t.Fatal(r.Err())
 	}

@@ -86,8 +86,9 @@ type Sender struct {
 
 // Accumulator collects records for every partition of one store.
 type Accumulator struct {
-	cfg        Config
-	maxPending int // memory limit of one collector
+	cfg            Config
+	maxPending     int  // memory limit of one collector
+	sharesWithSite bool // see sitecommit.go
 
 	mayBeSharing   atomic.Bool // a record has begun to wait for others since the last Hurry
 	stoppedWaiting atomic.Bool // see StopWaiting
@@ -95,6 +96,7 @@ type Accumulator struct {
 	mu         sync.RWMutex
 	partitions map[metadata.PartitionID]*partition
 	collectors map[string]*collector // keyed by collectorName
+	lanes      map[string]*lane
 	stopped    bool
 	wg         sync.WaitGroup
 }
@@ -110,6 +112,7 @@ type partition struct {
 	open   *pendingBatch // the batch that the next record goes into; nil if there is none
 	held   int           // this partition's contribution to collector.held
 	late   int           // number of in-flight batches that no group is waiting for anymore
+	end    int64         // the offset after its last stored record, or 0 if that is unknown
 
 	appended, completed uint64 // records so far; they get their results in order
 }
@@ -126,12 +129,18 @@ func New(cfg Config) *Accumulator {
 	if !cfg.Journal.IsLocal() {
 		maxPending /= pendingDivisor // the limits of a lane's collectors add up to more, but they are rarely all full at the same time
 	}
-	return &Accumulator{
-		maxPending: maxPending,
-		cfg:        cfg,
-		partitions: map[metadata.PartitionID]*partition{},
-		collectors: map[string]*collector{},
+	a := &Accumulator{
+		sharesWithSite: cfg.Budget != nil && cfg.Interest != nil && !cfg.Journal.IsLocal(),
+		maxPending:     maxPending,
+		cfg:            cfg,
+		partitions:     map[metadata.PartitionID]*partition{},
+		collectors:     map[string]*collector{},
+		lanes:          map[string]*lane{},
 	}
+	if a.sharesWithSite {
+		cfg.Interest.OnCommit(a.joinSiteCommit)
+	}
+	return a
 }
 
 // Append adds a record to a partition. c.Complete(seq, …) is called once the record is durable or has failed;
@@ -217,7 +226,10 @@ func (a *Accumulator) addPartition(id metadata.PartitionID) (*partition, error) 
 	name := a.collectorName(id, config.Lane)
 	u := a.collectors[name]
 	if u == nil {
-		u = newCollector(a)
+		if a.lanes[config.Lane] == nil {
+			a.lanes[config.Lane] = &lane{name: config.Lane}
+		}
+		u = newCollector(a, a.lanes[config.Lane])
 		a.collectors[name] = u
 		a.wg.Add(2)
 		go u.seal()

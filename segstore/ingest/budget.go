@@ -111,8 +111,8 @@ func (b *Budget) Interval(writer any) time.Duration {
 // maxInterval returns the interval at which commits of one page take half of the budget. A longer one would slow
 // everybody down and save little, since the records take the rest.
 //
-// Each gateway commits on its own, once per lane and leader and for its sessions, and every replica writes all of these
-// commits. The other gateways are assumed to have as many busy writers as this one.
+// A writer is a lane or a gateway's sessions. In the worst case, a replica writes a lane's shared commit once for each
+// leader, and the sessions of each gateway.
 func (b *Budget) maxInterval() time.Duration {
 	writers := len(b.busy) * b.gateways()
 	return min(b.timeToEarn(float64(2*writers*segment.PageSize)), maxWait)

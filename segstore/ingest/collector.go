@@ -3,6 +3,7 @@ package ingest
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -19,7 +20,8 @@ import (
 // The next group is sealed when the previous one has completed and the group commit delay has elapsed. If
 // CommitBytes have accumulated, it is sealed while the previous one is still being written.
 type collector struct {
-	acc *Accumulator
+	acc  *Accumulator
+	lane *lane
 
 	// mu guards the fields in this block, as well as config, open, held and late in the collector's
 	// partitions. It is never held while compressing a batch or calling a Completion.
@@ -29,7 +31,7 @@ type collector struct {
 	mu          sync.Mutex
 	queued      []*pendingBatch      // open and full batches, ordered by their first record
 	deadline    time.Time            // when the first of their commit windows ends
-	lastCommit  time.Time            // when the last group was collected
+	lastCommit  time.Time            // when the last group was collected, or a shared commit started without one
 	bytes       int                  // total size of queued
 	records     int                  // number of records in queued
 	held        int                  // bytes in queued and in-flight batches
@@ -89,6 +91,16 @@ type group struct {
 	submitted time.Time
 	sent      []*sentBatch
 	pending   int // number of batches the group is still waiting for
+
+	// See sitecommit.go.
+	startsSiteCommit bool
+	gatherTime       time.Duration // its batches' Delay
+	siteFactor       float64       // the expected size of the leader's commit, relative to this group
+}
+
+// isDelayed reports whether all of the group's records have had to wait, for others or for a commit window.
+func (g *group) isDelayed() bool {
+	return g.isShared || !slices.ContainsFunc(g.batches, func(b *pendingBatch) bool { return !b.hasWindow })
 }
 
 const (
@@ -98,8 +110,8 @@ const (
 	maxGroupBatches     = 1024     // batches per group
 )
 
-func newCollector(a *Accumulator) *collector {
-	u := &collector{acc: a, clocks: newClocks(), overdraft: overdraft{}, spaceFreed: make(chan struct{}), wake: make(chan struct{}, 1), sealed: make(chan struct{})}
+func newCollector(a *Accumulator, l *lane) *collector {
+	u := &collector{acc: a, lane: l, clocks: newClocks(), overdraft: overdraft{}, spaceFreed: make(chan struct{}), wake: make(chan struct{}, 1), sealed: make(chan struct{})}
 	u.inFlight = map[*sentBatch]struct{}{}
 	u.signal = make(chan struct{}, 1)
 	return u
@@ -284,6 +296,9 @@ func (c *collector) undo(p *partition) {
 	if p.open.builder.Count() == 0 {
 		c.resume(p.open)
 		c.queued = c.queued[:len(c.queued)-1]
+		if len(c.queued) == 0 {
+			c.sharing.throttledUntil = time.Time{}
+		}
 		c.release(p.open)
 		p.open = nil
 	}
@@ -294,21 +309,24 @@ func (c *collector) window(p *partition) time.Duration {
 	if p.config.CommitWindow != metadata.WindowAuto {
 		return p.config.CommitWindow
 	}
-	window := c.throttle()
+	window, isThrottled := c.throttle()
 	if window > 0 && p.config.Lane == metadata.AlarmLane && c.acc.cfg.Budget.alarms.Allow() {
 		return 0
+	}
+	if isThrottled && !c.sharing.isThrottled() {
+		c.sharing.throttledUntil = time.Now().Add(window)
 	}
 	return window
 }
 
 // throttle returns how long the budget delays the next commit. The delay counts from the previous commit, so a lane
 // with little traffic does not pay for the others. c.mu must be held.
-func (c *collector) throttle() time.Duration {
-	interval := c.acc.cfg.Budget.Interval(c)
+func (c *collector) throttle() (delay time.Duration, isThrottled bool) {
+	interval := c.acc.cfg.Budget.Interval(c.lane)
 	if interval == 0 {
-		return 0
+		return 0, false
 	}
-	return max(interval-time.Since(c.lastCommit), 0)
+	return max(interval-time.Since(c.lastCommit), 0), true
 }
 
 // release saves a batch's memory for reuse. c.mu must be held.

@@ -52,20 +52,22 @@ func (c *collector) due() (g *group, wait time.Duration, stop bool) {
 	}
 	now := time.Now()
 	enough := c.bytes >= c.acc.cfg.CommitBytes
+	mayOverlap := enough || c.interruptsGathering(now)
+	isHurried := c.stopped || c.acc.stoppedWaiting.Load() || c.sharing.isJoining
 	switch {
-	case c.outstanding >= maxOutstanding, c.outstanding > 0 && !enough:
+	case c.outstanding >= maxOutstanding, c.outstanding > 0 && !mayOverlap:
 		return nil, idleWait, false // endGroup wakes the sealer
-	case !enough && !c.stopped && !c.acc.stoppedWaiting.Load():
+	case !enough && !isHurried:
 		if wait = max(c.deadline.Sub(now), c.sharing.until.Sub(now), c.delay.Wait(c.records, now)); wait > 0 {
 			return nil, min(wait, idle), false
 		}
 	}
 	c.lastCommit = now
-	return c.collect(), 0, false
+	return c.collect(now), 0, false
 }
 
 // collect moves up to maxGroupBatches queued batches into a group, in order. c.mu must be held.
-func (c *collector) collect() *group {
+func (c *collector) collect(now time.Time) *group {
 	var g *group
 	if n := len(c.freeGroups); n > 0 {
 		g = c.freeGroups[n-1]
@@ -78,6 +80,7 @@ func (c *collector) collect() *group {
 	c.queued = append(c.queued[:0], c.queued[n:]...)
 	g.records = 0
 	g.isShared = c.sharing.isWaiting()
+	c.planSiteCommit(g, now)
 	c.sharing.reset()
 	for _, b := range g.batches {
 		c.bytes -= b.bytes

@@ -116,6 +116,7 @@ func (c *collector) releaseBatch(s *sentBatch) {
 	c.overdraft.add(-1, s.draws...)
 	c.removeTopics(s)
 	c.sharing.noteCommit(time.Since(s.takenAt))
+	c.sharing.siteShare.note(s)
 	if s.group != nil {
 		c.batchDone(s.group)
 	} else {
@@ -133,8 +134,10 @@ func (c *collector) batchDone(g *group) {
 	if g.pending--; g.pending > 0 {
 		return
 	}
-	now := time.Now()
-	c.delay.Ended(g.records+c.records, now.Sub(g.submitted), now)
+	if g.gatherTime == 0 { // otherwise its clients are in no hurry, and the next commit need not wait for them
+		now := time.Now()
+		c.delay.Ended(g.records+c.records, now.Sub(g.submitted), now)
+	}
 	c.groups = slices.DeleteFunc(c.groups, func(x *group) bool { return x == g })
 	c.endGroup(g)
 }

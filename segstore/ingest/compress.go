@@ -23,7 +23,7 @@ const (
 // hurts later: repacking compresses many batches together, and batches that were compressed individually take
 // up to four times as much space. Small batches therefore stay uncompressed if they all fit in the commit's
 // last page. Otherwise they are compressed, since fewer pages mean less flash wear. The drain compresses what
-// it sends either way.
+// it sends either way. In a site's shared commit, the other gateways' batches count too.
 func (c *collector) build(g *group) {
 	level := gzipLevel(g)
 	large, small := int64(segment.CommitHeaderLen), int64(0) // bytes in the commit
@@ -34,7 +34,7 @@ func (c *collector) build(g *group) {
 			large += int64(segment.FrameHeaderLen + c.encode(c.building[i], b, b.codec, level))
 		}
 	}
-	savesPage := large+small > segment.PageAlign(large)
+	savesPage := large+int64(float64(small)*g.siteFactor) > segment.PageAlign(large)
 	for i, b := range g.batches {
 		switch size := b.builder.Size(); {
 		case size > batch.SmallBytes:
@@ -50,9 +50,10 @@ func (c *collector) build(g *group) {
 func gzipLevel(g *group) int {
 	bytes := 0
 	for _, b := range g.batches {
-		if bytes += b.builder.Size(); !(b.hasWindow || g.isShared) || bytes > thoroughBytes {
-			return 0
-		}
+		bytes += b.builder.Size()
+	}
+	if !g.isDelayed() || bytes > thoroughBytes {
+		return 0
 	}
 	return thoroughLevel
 }

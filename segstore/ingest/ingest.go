@@ -5,7 +5,7 @@
 // batches of all partitions in a lane become one commit, with one write and one flush. A commit starts when
 // its first record has waited for its stream's commit window and the previous commit has finished, or as soon
 // as CommitBytes have accumulated. On a disk that wears, records that nobody waits for may delay it by up to a
-// second; see sharing.go.
+// second; see sharing.go. All gateways of a site share that commit; see sitecommit.go.
 //
 // A [Journal] delivers the batches to their partition leaders. It responds to each batch separately, so that
 // a slow leader does not delay the others.

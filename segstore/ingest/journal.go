@@ -38,6 +38,7 @@ type Batch struct {
 	Acks      metadata.Acks
 	Records   int
 	Deferred  time.Duration // how long its first record has already waited for earlier batches
+	Delay     time.Duration // how long the leader may wait for other gateways' batches to share the commit
 	// Data is the encoded batch. The journal writes the producer ID and sequence number into it, but must not
 	// change the producer epoch of a batch.ClockID.
 	//

@@ -38,21 +38,28 @@ const (
 // Interest connects an Accumulator to the subscribers and publishers in the site. Its methods are called with a lock
 // held, and must not block.
 type Interest interface {
-	// IsWanted reports whether a subscriber is waiting for the records of an MQTT topic or of its stream.
+	// IsWanted reports whether a subscriber is waiting for the records of an MQTT topic.
 	IsWanted(stream, topic string) bool
 	// Hold announces that a retained message is being delayed, so that a newer one on another gateway does not
 	// overtake it. Release is called when its commit starts.
 	Hold(topic string)
 	Release(topic string)
+	// AnnounceCommit tells the other gateways that a shared commit is starting in a lane.
+	AnnounceCommit(lane string)
+	// OnCommit sets the function that receives their announcements. New calls it.
+	OnCommit(join func(lane string))
 }
 
 // sharing tracks the records of a collector that wait for others. It is guarded by the collector's mu.
 type sharing struct {
-	until      time.Time // when the first queued record runs out of time; zero if one can't wait at all
-	lastClient string    // the client of the last record
-	isMixed    bool      // a queued record has followed that of another client
+	until          time.Time // when the first queued record runs out of time; zero if one can't wait at all
+	throttledUntil time.Time // when the Budget allows the first queued batch that it throttles; zero if there is none
+	isMixed        bool      // a queued record has followed that of another client
+	isJoining      bool      // the queued records commit now, along with those of another collector
 
-	slowCommit time.Duration // how long the slowest recent batch took from Submit to its result, replicas included
+	gatherUntil time.Time // when the leader begins to write the last shared commit
+	siteShare   siteShare
+	slowCommit  time.Duration // how long the slowest recent batch took from Submit to its result, replicas included
 
 	pending []*pendingTopics // of the batches that have no result yet
 }
@@ -67,10 +74,14 @@ type pendingTopics struct {
 
 func (s *sharing) isWaiting() bool { return !s.until.IsZero() }
 
+func (s *sharing) isThrottled() bool { return !s.throttledUntil.IsZero() }
+
 // reset is called when a commit starts.
 func (s *sharing) reset() {
 	s.until = time.Time{}
+	s.throttledUntil = time.Time{}
 	s.isMixed = false
+	s.isJoining = false
 	s.slowCommit -= s.slowCommit / slowCommitMemory
 }
 
@@ -86,8 +97,7 @@ func (c *collector) share(from *Sender, p *partition) (isWaiting bool) {
 	if c.acc.cfg.Budget == nil || c.acc.cfg.Interest == nil {
 		return false
 	}
-	if from.Client != "" && from.Client != s.lastClient {
-		s.lastClient = from.Client
+	if from.Client != "" && c.lane.followsOther(from.Client) {
 		s.isMixed = true
 	}
 	switch {
@@ -124,6 +134,9 @@ func (c *collector) waitLimit(from *Sender, p *partition) time.Time {
 	patience := from.Patience
 	if patience != Unawaited { // the commit has to fit in too
 		patience = min(patience, ackDeadline-c.commitTime())
+	}
+	if patience -= c.acc.gatherTime(); patience <= 0 {
+		return time.Time{}
 	}
 	if patience < time.Until(limit) {
 		return time.Now().Add(patience)
@@ -242,7 +255,8 @@ func (a *Accumulator) AwaitResults(ctx context.Context, id metadata.PartitionID)
 // commitSoon ends the waits and the commit windows of the queued records. c.mu must be held.
 func (c *collector) commitSoon() {
 	c.endSharing()
-	if due := time.Now().Add(c.throttle()); due.Before(c.deadline) {
+	delay, _ := c.throttle()
+	if due := time.Now().Add(delay); due.Before(c.deadline) {
 		c.deadline = due
 		chans.Wake(c.wake)
 	}

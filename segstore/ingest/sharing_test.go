@@ -17,8 +17,9 @@ import (
 // "alarms" in three lanes, and "fixed" with a commit window.
 type card struct {
 	*Accumulator
-	t       *testing.T
-	journal *slowJournal
+	t        *testing.T
+	journal  *slowJournal
+	interest *fakeInterest
 }
 
 const fixedWindow = 300 * time.Millisecond
@@ -28,6 +29,7 @@ type slowJournal struct {
 	*fakeJournal
 	commits   atomic.Int64
 	extraTime atomic.Int64
+	delay     atomic.Int64 // of the last batch; it takes no time
 }
 
 const flushTime = 5 * time.Millisecond
@@ -35,23 +37,30 @@ const flushTime = 5 * time.Millisecond
 func (j *slowJournal) Submit(batches []*Batch) {
 	j.commits.Add(1)
 	for _, b := range batches {
+		j.delay.Store(int64(b.Delay))
 		time.AfterFunc(flushTime+time.Duration(j.extraTime.Load()), func() { b.Done(b) })
 	}
 }
 
-type fakeInterest struct{ held atomic.Int32 }
+type fakeInterest struct {
+	held, announced atomic.Int32
+	join            func(lane string) // announces another gateway's commit
+}
 
 func (*fakeInterest) IsWanted(_, topic string) bool { return topic == "wanted" }
 func (i *fakeInterest) Hold(string)                 { i.held.Add(1) }
 func (i *fakeInterest) Release(string)              { i.held.Add(-1) }
+func (i *fakeInterest) AnnounceCommit(string)       { i.announced.Add(1) }
+func (i *fakeInterest) OnCommit(join func(string))  { i.join = join }
 
 func newCard(t *testing.T, gateways int) *card {
 	alarms, bulk := stream("alarms", 1, metadata.WindowAuto), stream("bulk", 1, metadata.WindowAuto)
 	alarms.Lane, bulk.Lane = metadata.AlarmLane, "bulk"
 	j := &slowJournal{fakeJournal: newFakeJournal(stream("auto", 1, metadata.WindowAuto), stream("fixed", 1, fixedWindow), alarms, bulk)}
-	a := New(Config{Journal: j, Budget: NewBudget(openStore(t), 8e9, func() int { return gateways }), Interest: new(fakeInterest)})
+	interest := new(fakeInterest)
+	a := New(Config{Journal: j, Budget: NewBudget(openStore(t), 8e9, func() int { return gateways }), Interest: interest})
 	t.Cleanup(a.Close)
-	return &card{a, t, j}
+	return &card{a, t, j, interest}
 }
 
 // spendAllowance puts the budget as far into debt as it can get.
@@ -219,7 +228,7 @@ func TestLoneDeviceNeverWaits(t *testing.T) {
 func TestRetainedMessagesAreHeldWhileTheyWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCard(t, 1)
-		held := &c.cfg.Interest.(*fakeInterest).held
+		held := &c.interest.held
 		c.afterOthers()
 		c.send("auto", unawaited)
 		done := c.send("auto", unawaited, retained)
@@ -264,7 +273,7 @@ func TestFlushWaitsForRetainedMessages(t *testing.T) {
 	})
 }
 
-// Subscribers wait for all of these records. Each lane of each gateway commits on its own.
+// Subscribers wait for all of these records. At worst, a replica writes each lane's commit once for each gateway.
 func TestSpentBudgetLimitsTheCommitsOfASite(t *testing.T) {
 	for _, gateways := range []int{1, 3, 5} {
 		for _, streams := range [][]string{{"auto"}, {"auto", "bulk", "alarms"}} {

@@ -85,6 +85,9 @@ func (s *journalState) report(e event) {
 
 // submit builds the batches of a group and submits them to the journal.
 func (c *collector) submit(g *group) {
+	if g.startsSiteCommit {
+		c.acc.startSiteCommit(c.lane)
+	}
 	c.takeBatches(g)
 	c.build(g)
 	c.trackGroup(g)
@@ -122,6 +125,7 @@ func (c *collector) takeBatches(g *group) {
 		s.Acks = b.acks
 		s.Records = len(b.waiters)
 		s.appended = uint64(len(b.waiters))
+		s.Delay = g.gatherTime
 		s.Deferred = b.deferredFor
 		if c.acc.cfg.Journal.IsLocal() { // its batches are never deferred, but wait for the previous group however long that takes
 			s.Deferred = max(time.Since(b.deadline), 0)
