@@ -111,9 +111,9 @@ func TestSharedCommitsOnSite(t *testing.T) {
 	})
 
 	consumer := clientFor(t, gateways[1], kgo.ConsumeTopics(metadata.DefaultStream))
-	g0.awaitWanted(t, "tele/power", true, "the Kafka consumer")
+	await.NoError(t, consumer.PollRecords(t.Context(), 1).Err())
+	g0.expectSharedCommits(t, func(n int) { meter.chatter("tele/power", n) })
 	consumer.Close()
-	g0.awaitWanted(t, "tele/power", false, "the consumer to leave")
 	await.NoError(t, meter.leave())
 	await.NoError(t, lamp.leave())
 }

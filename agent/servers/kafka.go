@@ -23,7 +23,6 @@ func (s *Servers) newKafkaConfig() broker.Config {
 		Image:        s.Upstream.Retirer.Image,
 		Self:         s.nodeID,
 		Logs:         func(p metadata.PartitionID) (broker.Log, error) { return s.Site.Logs.Open(p) },
-		Interest:     s.Interest,
 		Shaper:       s.Time.Shaper(),
 		Leader:       s.Site.Forward,
 		Disk:         s.DiskQuota,

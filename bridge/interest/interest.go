@@ -1,6 +1,6 @@
-// Package interest tracks which records somebody in the site wants. A bridge to another broker, a shared subscription or a
-// Kafka consumer waits for their commit. On a disk that wears, only the other records may wait to share one; see package
-// ingest. Other MQTT subscriptions need no commit; see live.go.
+// Package interest tracks which records somebody in the site wants. A bridge to another broker or a shared subscription
+// waits for their commit. On a disk that wears, only the other records may wait to share one; see package ingest. Other
+// MQTT subscriptions need no commit; see live.go. Kafka consumers and `cistern tail` can wait for a shared commit.
 //
 // Each gateway follows the interests of all others over the site port; see site.go. While it can't follow one of them, it assumes
 // that every record is wanted. Every failure thus costs writes rather than latency. None affects durability.
@@ -51,7 +51,7 @@ func New() *Registry {
 // SetRecords sets the records that new interests flush. They depend on IsWanted, so New can't be given them.
 func (r *Registry) SetRecords(records Records) { r.records = records }
 
-// IsWanted reports whether somebody may be waiting for the commit of a record with this MQTT topic in this stream. Live
+// IsWanted reports whether somebody may be waiting for the commit of a record with this MQTT topic. Live
 // interests don't count. It does not block.
 func (r *Registry) IsWanted(stream, topic string) bool {
 	r.mu.RLock()
@@ -69,12 +69,6 @@ func (r *Registry) Add(filter string) { r.add(filterKey(filter)) }
 
 // Remove undoes one Add.
 func (r *Registry) Remove(filter string) { r.remove(filterKey(filter)) }
-
-// AddStream registers an interest in all records of a stream, until ctx is canceled. It does not block.
-func (r *Registry) AddStream(ctx context.Context, name string) {
-	r.add(streamKey(name))
-	context.AfterFunc(ctx, func() { r.remove(streamKey(name)) })
-}
 
 // Await registers an interest in filters, until release is called. It returns when this gateway and its followers have
 // committed the matching records that were retained or waiting for others, when ctx is canceled, or after two seconds.

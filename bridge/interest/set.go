@@ -21,11 +21,11 @@ const (
 	levelsShift       = maxLevels // the next five bits hold the number of levels before any #
 	levelsMask        = 31
 	endsInHash  shape = 1 << 29
-	isStream    shape = 1 << 30 // the key stands for all records of a stream, and the CRC is that of its name
 	isHeld      shape = 1 << 31 // the key matches nothing, and has the CRC of a topic or a client; see Registry.Hold and AddPublisher
 
 	// isLive marks the filter of a live interest. Version 0.10.0, which delivers only from the log, takes it for any filter.
-	isLive = isStream | isHeld
+	// That version also sends keys with only bit 30, for its Kafka consumers. They have no levels, and so match nothing.
+	isLive = 1<<30 | isHeld
 
 	// maxShapes bounds the time to match a topic. A set with more shapes matches everything.
 	maxShapes = 64
@@ -50,7 +50,7 @@ func filterKey(filter string) key {
 		levels++
 	}
 	s |= shape(levels) << levelsShift
-	k, _ := s.keyOf("", filter)
+	k, _ := s.keyOf(filter)
 	return k
 }
 
@@ -58,18 +58,11 @@ func liveKey(filter string) key { return filterKey(filter) | isLive.key(0) }
 
 func (k key) isLive() bool { return k.shape()&isLive == isLive }
 
-func streamKey(stream string) key {
-	return isStream.key(crc32.ChecksumIEEE(record.UnsafeBytes(stream)))
-}
-
 func heldKey(topic string) key { return isHeld.key(crc32.ChecksumIEEE(record.UnsafeBytes(topic))) }
 
-// keyOf returns the key of the only filter of this shape that matches a record. ok is false if there is none.
-func (s shape) keyOf(stream, topic string) (k key, ok bool) {
-	switch s {
-	case isStream:
-		return streamKey(stream), true
-	case isHeld:
+// keyOf returns the key of the only filter of this shape that matches a topic. ok is false if there is none.
+func (s shape) keyOf(topic string) (k key, ok bool) {
+	if s == isHeld {
 		return 0, false
 	}
 	var sum uint32
@@ -126,12 +119,12 @@ func (s *set) remove(k key) (isGone bool) {
 }
 
 // matches reports whether any key may match a record. It takes one lookup per shape.
-func (s *set) matches(stream, topic string) bool {
+func (s *set) matches(_, topic string) bool {
 	if len(s.shapes) > maxShapes {
 		return true
 	}
 	for shape := range s.shapes {
-		if k, ok := shape.keyOf(stream, topic); ok && s.counts[k] > 0 {
+		if k, ok := shape.keyOf(topic); ok && s.counts[k] > 0 {
 			return true
 		}
 	}

@@ -50,28 +50,32 @@ func newStore(t *testing.T) *segstore.Store {
 	return store
 }
 
-type noRecords struct{}
+// waitingRecord is a record on the topic "a" that waits for a shared commit.
+type waitingRecord struct{ isFlushed bool }
 
-func (noRecords) Flush(func(stream, topic string) bool) []<-chan struct{} { return nil }
+func (r *waitingRecord) Flush(match func(stream, topic string) bool) []<-chan struct{} {
+	r.isFlushed = r.isFlushed || match("mqtt", "a")
+	return nil
+}
 
-// A tail keeps the devices' records from sharing commits, unless it follows an internal stream.
-func TestTailIsASubscriber(t *testing.T) {
+// A tail of the devices' records commits those that have already arrived, and lets later ones share commits.
+func TestTailLetsRecordsWait(t *testing.T) {
 	for stream, want := range map[string]bool{"": true, "mqtt": true, metadata.AuditStream: false} {
 		synctest.Test(t, func(t *testing.T) {
 			s := &Source{Store: newStore(t), Interest: interest.New()}
-			s.Interest.SetRecords(noRecords{})
+			earlier := new(waitingRecord)
+			s.Interest.SetRecords(earlier)
 			s.Image = func() *metadata.Image { return imageWith(1) }
 			s.Log = func(metadata.PartitionID) (fanout.Log, error) { return &siteLog{}, nil }
 			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
 			go func() { _ = s.Tail(ctx, api.TailQuery{Filter: "#", Stream: stream, Follow: true}, nil) }()
 			synctest.Wait()
-			if got := s.Interest.IsWanted("mqtt", "a"); got != want {
-				t.Errorf("during a tail of the stream %q: IsWanted is %t", stream, got)
+			if earlier.isFlushed != want {
+				t.Errorf("a tail of the stream %q has flushed an earlier record: %t, want %t", stream, earlier.isFlushed, want)
 			}
-			cancel()
-			synctest.Wait()
 			if s.Interest.IsWanted("mqtt", "a") {
-				t.Errorf("records are still wanted after a tail of the stream %q", stream)
+				t.Errorf("records can't wait during a tail of the stream %q", stream)
 			}
 		})
 	}

@@ -173,8 +173,9 @@ func (s *Source) RecentTopics(ctx context.Context) map[string]string {
 
 // tailStreams implements Tail for the streams in the journal.
 func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) error {
-	if !metadata.IsReserved(q.Stream) { // a tail of the devices' records is a subscriber too
-		defer s.Interest.Await(ctx, []string{q.Filter})()
+	if !metadata.IsReserved(q.Stream) {
+		// A tail begins after the messages that have already arrived. Later ones may wait for a shared commit.
+		s.Interest.Await(ctx, []string{q.Filter})()
 	}
 	t := &tail{filter: q.Filter, viewer: q.Viewer, period: s.periodOf(&q), emit: emit}
 	if q.Viewer != nil {

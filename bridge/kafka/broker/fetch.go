@@ -55,7 +55,6 @@ func (s *Server) buildFetchResponse(ctx context.Context, c *client, h quota.Prin
 	resp.SessionID = c.fetchSession.id
 	f := &fetch{server: s, client: c, principal: h, minBytes: int(req.MinBytes), maxBytes: int(req.MaxBytes), version: req.Version}
 	f.open(partitions)
-	f.addInterest(ctx)
 	keepingUp := time.Since(c.fetchedAt) < readAheadTTL
 	if c.ahead == nil || !f.adopt(<-c.ahead) {
 		f.run(ctx, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, maxFetchWait))
@@ -157,20 +156,6 @@ func (f *fetch) open(partitions []*fetchPartition) {
 		}
 	}
 	_ = opens.Wait()
-}
-
-// addInterest keeps the records of the fetched streams from waiting to share a commit, until the client disconnects.
-func (f *fetch) addInterest(ctx context.Context) {
-	c := f.client
-	if c.consumes == nil {
-		c.consumes = map[string]bool{}
-	}
-	for _, p := range f.partitions {
-		if p.log != nil && !c.consumes[p.id.Stream] {
-			c.consumes[p.id.Stream] = true
-			f.server.cfg.Interest.AddStream(ctx, p.id.Stream)
-		}
-	}
 }
 
 // checkEpoch returns an error code if the stream does not exist or the client's leader epoch differs from

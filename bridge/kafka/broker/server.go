@@ -16,7 +16,6 @@ import (
 	"cistern/bridge/auth"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/drain/rebatch"
-	"cistern/bridge/interest"
 	"cistern/bridge/kafka"
 	"cistern/bridge/kafka/group"
 	"cistern/bridge/netutil/admission"
@@ -52,8 +51,6 @@ type Config struct {
 
 	// Logs returns a partition's committed records, from the local replica or another gateway.
 	Logs func(metadata.PartitionID) (Log, error)
-	// Interest is told which streams have consumers. It may be nil.
-	Interest *interest.Registry
 	// Idle reports whether the gateway has stored nothing recently, in which case consumers may use all CPUs.
 	// It may be nil.
 	Idle func() bool
@@ -252,9 +249,8 @@ type client struct {
 
 	// Used only by the Fetch in progress.
 	fetchSession fetchSession
-	consumes     map[string]bool // the streams that it has fetched from
-	fetchedAt    time.Time       // when the last response was written
-	ahead        <-chan *fetch   // see readAhead; nil until first used
+	fetchedAt    time.Time     // when the last response was written
+	ahead        <-chan *fetch // see readAhead; nil until first used
 
 	auth      authState // used from any goroutine; see identity
 	readCache readCache // used from any goroutine
