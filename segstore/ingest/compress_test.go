@@ -40,6 +40,41 @@ func TestBatchesAreCompressedToSavePages(t *testing.T) {
 	}
 }
 
+// A gateway's part of a shared commit fits in a page, but the whole commit may not. Compressing it needlessly would make
+// a backlog larger.
+func TestOtherGatewaysBatchesCountTowardThePage(t *testing.T) {
+	const readings = 15 // two fifths of a page
+	for _, test := range []struct {
+		name     string
+		gateways int
+		others   int64 // records from them in each commit
+		want     metadata.Codec
+	}{
+		{"all devices on one gateway", 3, 0, metadata.CodecNone},
+		{"a few on the others", 3, readings / 2, metadata.CodecNone},
+		{"as many on each", 3, 2 * readings, metadata.CodecSnappy},
+		{"most on the other one", 2, 10 * readings, metadata.CodecNone},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCard(t, test.gateways)
+			config, _ := c.journal.Stream("auto")
+			config.Codec = metadata.CodecSnappy
+			c.journal.setConfig(config)
+			c.journal.others = test.others
+			c.afterOthers()
+			for range 3 {
+				for range readings - 1 {
+					c.send("auto", unawaited)
+				}
+				<-c.send("auto", Sender{Client: "last", Patience: Unawaited})
+			}
+			if got := c.journal.codec; got != test.want {
+				t.Errorf("%s: got codec %v, want %v", test.name, got, test.want)
+			}
+		})
+	}
+}
+
 func TestGzipLevel(t *testing.T) {
 	waiting := func(bytes int, hasWindow bool) *pendingBatch {
 		b := &pendingBatch{builder: new(batch.Builder), hasWindow: hasWindow}

@@ -30,14 +30,25 @@ type slowJournal struct {
 	commits   atomic.Int64
 	extraTime atomic.Int64
 	delay     atomic.Int64 // of the last batch; it takes no time
+
+	mu     sync.Mutex
+	others int64          // records that other gateways store between two batches
+	end    int64          // of the log
+	codec  metadata.Codec // of the last batch
 }
 
 const flushTime = 5 * time.Millisecond
 
 func (j *slowJournal) Submit(batches []*Batch) {
 	j.commits.Add(1)
+	j.mu.Lock()
+	defer j.mu.Unlock()
 	for _, b := range batches {
 		j.delay.Store(int64(b.Delay))
+		h, _ := batch.ParseHeader(b.Data)
+		j.codec = h.Codec()
+		b.BaseOffset = j.end + j.others
+		j.end = b.BaseOffset + int64(b.Records)
 		time.AfterFunc(flushTime+time.Duration(j.extraTime.Load()), func() { b.Done(b) })
 	}
 }
