@@ -32,7 +32,7 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - run: make verify CHECKS=outage # also installs what the benchmarks need
       # The small board is skipped here: with cgroup v2 it needs systemd, which the container lacks.
-      - run: for benchmark in '' -journal -drain -kafka; do make bench ARGS="$benchmark -quick"; done
+      - run: for benchmark in '' -journal -drain -kafka -saturation; do make bench ARGS="$benchmark -quick"; done
       - run: make bench-peers ARGS=-quick
 
   explore:
