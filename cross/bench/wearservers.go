@@ -179,7 +179,6 @@ func spendAllowance(dir string) error {
 
 // natsWear measures NATS JetStream. A subscriber that is offline makes it keep the readings.
 func (p *plan) natsWear(ctx context.Context, w *wearRun) (r wearResult, err error) {
-	const replicas = 3 // as on a site
 	routes := make([]string, w.nodes)
 	for i := range routes {
 		if routes[i], err = rig.FreeAddress(); err != nil {
@@ -195,7 +194,7 @@ func (p *plan) natsWear(ctx context.Context, w *wearRun) (r wearResult, err erro
 		if w.nodes > 1 {
 			cluster = fmt.Sprintf("cluster { name: bench, listen: %q, routes: [nats://%s] }\n", route, strings.Join(routes, ", nats://"))
 		}
-		process, address, err := p.runNATS(fmt.Sprintf("jetstream { store_dir: %q, sync_interval: always }\n%s", dir, cluster), min(w.nodes, replicas), w.commandPrefix()...)
+		process, address, err := p.runNATS(fmt.Sprintf("jetstream { store_dir: %q, sync_interval: always }\n%s", dir, cluster), w.nodes, w.commandPrefix()...)
 		if err != nil {
 			return r, err
 		}
