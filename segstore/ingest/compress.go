@@ -1,6 +1,8 @@
 package ingest
 
 import (
+	"slices"
+
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/segment"
@@ -17,13 +19,20 @@ const (
 	thoroughLevel = 6
 )
 
+// longBacklog is the number of undrained records at which a partition's disk space matters more than its writes. A
+// shorter backlog wastes at most a few megabytes.
+const longBacklog = 100_000
+
 // build encodes the batches of a group into c.building.
 //
 // A commit occupies whole pages, so compressing a small batch often saves nothing in the journal. It also
 // hurts later: repacking compresses many batches together, and batches that were compressed individually take
 // up to four times as much space. Small batches therefore stay uncompressed if they all fit in the commit's
 // last page. Otherwise they are compressed, since fewer pages mean less flash wear. The drain compresses what
-// it sends either way. In a site's shared commit, the other gateways' batches count too.
+// it sends either way.
+//
+// In a site's shared commit, the other gateways' batches count too, except during an outage. With 100 readings a second on
+// three or five gateways, compressing them saves a page per commit, but a repacked reading takes 36 or 45 bytes instead of 20.
 func (c *collector) build(g *group) {
 	level := gzipLevel(g)
 	large, small := int64(segment.CommitHeaderLen), int64(0) // bytes in the commit
@@ -34,7 +43,10 @@ func (c *collector) build(g *group) {
 			large += int64(segment.FrameHeaderLen + c.encode(c.building[i], b, b.codec, level))
 		}
 	}
-	savesPage := large+int64(float64(small)*g.siteFactor) > segment.PageAlign(large)
+	if g.siteFactor > 1 && !slices.ContainsFunc(g.batches, c.hasLongBacklog) {
+		small = int64(float64(small) * g.siteFactor)
+	}
+	savesPage := large+small > segment.PageAlign(large)
 	for i, b := range g.batches {
 		switch size := b.builder.Size(); {
 		case size > batch.SmallBytes:
@@ -44,6 +56,12 @@ func (c *collector) build(g *group) {
 			c.encode(c.building[i], b, metadata.CodecNone, 0)
 		}
 	}
+}
+
+// hasLongBacklog reports whether a batch is likely to be repacked, as far as this gateway's replica tells.
+func (c *collector) hasLongBacklog(b *pendingBatch) bool {
+	log := c.acc.cfg.Budget.store.Log(b.partition.id)
+	return log != nil && log.HighWatermark()-max(log.Released(), log.StartOffset()) >= longBacklog
 }
 
 // gzipLevel returns the compression level for the batches of a group. 0 is the fastest.

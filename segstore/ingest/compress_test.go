@@ -9,6 +9,7 @@ import (
 
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
 	"cistern/segstore/batch"
 )
 
@@ -48,12 +49,15 @@ func TestOtherGatewaysBatchesCountTowardThePage(t *testing.T) {
 		name     string
 		gateways int
 		others   int64 // records from them in each commit
+		backlog  int
 		want     metadata.Codec
 	}{
-		{"all devices on one gateway", 3, 0, metadata.CodecNone},
-		{"a few on the others", 3, readings / 2, metadata.CodecNone},
-		{"as many on each", 3, 2 * readings, metadata.CodecSnappy},
-		{"most on the other one", 2, 10 * readings, metadata.CodecNone},
+		{"all devices on one gateway", 3, 0, 0, metadata.CodecNone},
+		{"a few on the others", 3, readings / 2, 0, metadata.CodecNone},
+		{"as many on each", 3, 2 * readings, 0, metadata.CodecSnappy},
+		{"a short outage", 3, 2 * readings, longBacklog - 1, metadata.CodecSnappy},
+		{"a long outage", 3, 2 * readings, longBacklog, metadata.CodecNone},
+		{"most on the other one", 2, 10 * readings, 0, metadata.CodecNone},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newCard(t, test.gateways)
@@ -61,6 +65,7 @@ func TestOtherGatewaysBatchesCountTowardThePage(t *testing.T) {
 			config.Codec = metadata.CodecSnappy
 			c.journal.setConfig(config)
 			c.journal.others = test.others
+			addBacklog(t, c.cfg.Budget.store, config, test.backlog)
 			c.afterOthers()
 			for range 3 {
 				for range readings - 1 {
@@ -72,6 +77,22 @@ func TestOtherGatewaysBatchesCountTowardThePage(t *testing.T) {
 				t.Errorf("%s: got codec %v, want %v", test.name, got, test.want)
 			}
 		})
+	}
+}
+
+// addBacklog stores undrained records in a new stream.
+func addBacklog(t *testing.T, s *segstore.Store, stream metadata.StreamConfig, records int) {
+	await.NoError(t, s.PutStream(stream))
+	for chunk := range slices.Chunk(make([]batch.Record, records), 10_000) {
+		b := batch.NewBuilder(metadata.CodecNone)
+		for i := range chunk {
+			_, err := b.Append(&chunk[i])
+			await.NoError(t, err)
+		}
+		data, err := b.AppendTo(nil, batch.NoProducer)
+		await.NoError(t, err)
+		_, err = s.Commit(segstore.Entry{Log: s.Log(metadata.PartitionID{Stream: stream.Name}), Batch: data})
+		await.NoError(t, err)
 	}
 }
 
