@@ -16,17 +16,20 @@ const (
 	deliveryGoal = 5 * time.Millisecond
 )
 
-// The loads of each list run at the same time. On five nodes, five partitions make each node a leader.
+// The loads of each list run at the same time. Five partitions make each of five nodes a leader.
 var (
 	withoutDashboard = []wearLoad{
 		{name: "standalone, no subscriber", nodes: 1, devices: 100, qos: 1, goal: 1},
 		{name: "three nodes, no subscriber", nodes: 3, devices: 100, qos: 1, goal: 1.3},
-		{name: "five nodes, no subscriber", nodes: 5, partitions: 5, devices: 100, qos: 1, goal: 1.5},
+		{name: "five nodes, no subscriber", nodes: 5, devices: 100, qos: 1, goal: 1.5},
 	}
 	withDashboard = []wearLoad{
 		{name: "standalone, dashboard", nodes: 1, devices: 100, qos: 1, dashboard: true, goal: 1},
 		{name: "three nodes, dashboard", nodes: 3, devices: 100, qos: 1, dashboard: true, goal: 1.3},
-		{name: "five nodes, dashboard", nodes: 5, partitions: 5, devices: 100, qos: 1, dashboard: true, goal: 1.5},
+		{name: "five nodes, dashboard", nodes: 5, devices: 100, qos: 1, dashboard: true, goal: 1.5},
+	}
+	withFiveLeaders = []wearLoad{
+		{name: "five nodes that all lead, dashboard", nodes: 5, partitions: 5, devices: 100, qos: 1, dashboard: true, goal: budgetGB},
 	}
 	onWornCards = []wearLoad{
 		{name: "standalone, worn card, 1 device", nodes: 1, devices: 1, qos: 1, dashboard: true, flush: wornFlush},
@@ -39,7 +42,8 @@ var (
 // dashboard measures what a subscriber on # costs in writes and CPU time, and how long it waits for a message.
 func dashboard(ctx context.Context, p *plan) error {
 	without, with, worn := p.selectLoads(withoutDashboard), p.selectLoads(withDashboard), p.selectLoads(onWornCards)
-	all := slices.Concat(without, with, worn)
+	leaders := p.selectLoads(withFiveLeaders)
+	all := slices.Concat(without, with, leaders, worn)
 	if len(all) == 0 {
 		return nil
 	}
@@ -51,7 +55,7 @@ func dashboard(ctx context.Context, p *plan) error {
 	if err := p.prepareWear(ctx, all); err != nil {
 		return err
 	}
-	if err := p.dashboardCost(ctx, without, with); err != nil {
+	if err := p.dashboardCost(ctx, without, with, leaders); err != nil {
 		return err
 	}
 	return p.dashboardLatency(ctx, worn)
