@@ -34,6 +34,7 @@ import (
 	"cistern/bridge/downlink"
 	"cistern/bridge/interest"
 	"cistern/bridge/mqtt"
+	"cistern/bridge/mqtt/relay"
 	"cistern/bridge/mqtt/roster"
 	"cistern/firmware/board"
 	"cistern/firmware/hardware"
@@ -83,6 +84,7 @@ type Agent struct {
 	time        *clock.Timekeeper
 	budget      *ingest.Budget // nil without a write budget
 	interest    *interest.Registry
+	relay       *relay.Relay
 	localIngest *ingest.Accumulator // for gateway-local streams
 	ingest      *ingest.Accumulator // for the streams of the site
 	tables      *streams.Tables

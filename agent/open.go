@@ -31,6 +31,8 @@ import (
 	"cistern/agent/uplink"
 	"cistern/bridge/downlink"
 	"cistern/bridge/interest"
+	"cistern/bridge/mqtt/fanout"
+	"cistern/bridge/mqtt/relay"
 	"cistern/bridge/mqtt/roster"
 	"cistern/firmware/board"
 	"cistern/gossip/base/fault"
@@ -148,6 +150,8 @@ func (a *Agent) openStreams() error {
 	c.MaxPendingBytes = min(process.DeviceMemory()/8, ingest.DefaultPendingBytes)
 	a.localIngest = ingest.New(c)
 	c.Journal = a.site.Forward // the way to the leaders' journals
+	a.relay = relay.New(relay.Config{Interest: a.interest, Missed: fanout.MissedCounter(a.metrics), Logger: a.log})
+	c.Watch = a.relay.Watch
 	a.ingest = ingest.New(c)
 	a.tables = &streams.Tables{Store: a.store, Site: a.site, Records: a.ingest, Logger: a.log}
 	a.sessions = a.tables.Open(streams.SessionsTable(a.store))
@@ -291,6 +295,7 @@ func (a *Agent) openServers() (err error) {
 		Time:      a.time,
 		Records:   a.ingest,
 		Interest:  a.interest,
+		Relay:     a.relay,
 		Budget:    a.budget,
 		Keeper:    a.kept.Messages,
 		Tables:    a.tables,

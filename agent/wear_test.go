@@ -30,7 +30,7 @@ func (c *rawClient) chatter(topic string, value int) {
 
 func (a *Agent) awaitWanted(t *testing.T, topic string, want bool, when string) {
 	t.Helper()
-	await.True(t, func() bool { return a.interest.IsWanted(metadata.DefaultStream, topic) == want }, "%s", when)
+	await.True(t, func() bool { return a.interest.IsWanted(topic) == want }, "%s", when)
 }
 
 // expectSharedCommits fails unless the messages that publish sends one by one take about a commit per second.
@@ -98,7 +98,7 @@ func TestSharedCommitsOnSite(t *testing.T) {
 		meter.chatter("tele/power", 1000+n)
 		panel.subscribe("tele/+")
 		panel.wantMessage(t, fmt.Sprintf("tele/power=%d retained", 1000+n))
-		if !g0.interest.IsWanted(metadata.DefaultStream, "tele/power") {
+		if !g0.interest.IsWanted("tele/power") {
 			t.Error("records can still wait after the SUBACK")
 		}
 		await.NoError(t, panel.leave())

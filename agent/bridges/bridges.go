@@ -86,10 +86,11 @@ type Retained interface {
 	Topics() []string
 }
 
-// Server routes the inbound messages, and delivers those that a full disk rejects. [mqtt.Server] implements it.
+// Server routes the inbound messages, and delivers them live. [mqtt.Server] implements it.
 type Server interface {
 	source.Router
-	PublishUnstored(metadata.PartitionID, *batch.Record)
+	PlanDelivery(*ingest.Sender, *batch.Record)
+	PublishUnstored(p metadata.PartitionID, client string, r *batch.Record)
 }
 
 // Bridges holds the bridges of a gateway.
@@ -165,8 +166,8 @@ func (b *bridge) run(ctx context.Context, server Server) (err error) {
 	defer b.running.Store(nil)
 
 	h := new(halves)
-	h.in = b.newSource(server)
-	h.in.SetUnstored(server.PublishUnstored)
+	h.in = b.newSource(server, appender{b.cfg, server})
+	h.in.SetUnstored(func(p metadata.PartitionID, r *batch.Record) { server.PublishUnstored(p, "", r) })
 	h.in.SetRetained(func(topic string) (*record.Message, bool) {
 		m, _ := b.cfg.Retained.Get(topic) // after an error, the broker's value is stored
 		return m, h.out != nil && h.out.IsPending(m)
@@ -192,18 +193,23 @@ func (b *bridge) run(ctx context.Context, server Server) (err error) {
 }
 
 // appender implements source.Appender.
-type appender struct{ cfg *Config }
+type appender struct {
+	cfg    *Config
+	server Server
+}
 
 // AppendFrom keeps a retained message from overtaking an older one that waits on another gateway.
 func (a appender) AppendFrom(ctx context.Context, from ingest.Sender, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
 	if r.IsRetained() {
 		a.cfg.Interest.AwaitHeld(ctx, from.Topic)
 	}
+	a.server.PlanDelivery(&from, r)
 	return a.cfg.Records.AppendFrom(ctx, from, p, r, c, seq)
 }
 
-func (b *bridge) newSource(router source.Router) *source.Source {
-	s := source.New(b.Config, b.creds, router, appender{b.cfg}, b.log)
+// newSource returns the inbound half. to is nil if it will not run.
+func (b *bridge) newSource(router source.Router, to source.Appender) *source.Source {
+	s := source.New(b.Config, b.creds, router, to, b.log)
 	if u := &b.cfg.File.Uplink; u.Upstream() == config.UpstreamMQTT {
 		s.SetUplink(source.Uplink{URL: u.MQTT.URL, Prefix: u.MQTT.Prefix, IsV311: b.cfg.Uplink.IsV311})
 	}
@@ -288,7 +294,7 @@ func (b *bridge) isRetained(m *record.Message) bool {
 // FindLoop implements mqtt.Bridges. It does not matter which gateway runs a bridge.
 func (bs Bridges) FindLoop(ctx context.Context, address netip.Addr, notice, filter string) string {
 	for _, b := range bs {
-		if b.newSource(b.cfg.Routes.Router()).Loops(ctx, source.Bridge{Address: address, Notice: notice}, filter) {
+		if b.newSource(b.cfg.Routes.Router(), nil).Loops(ctx, source.Bridge{Address: address, Notice: notice}, filter) {
 			return b.URL
 		}
 	}

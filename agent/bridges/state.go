@@ -65,7 +65,7 @@ func (b *bridge) standBy(ctx context.Context) error {
 		if !b.isElsewhere() || time.Since(downSince) < takeoverAfter || time.Since(tookOver) < takeoverPause {
 			continue
 		}
-		isReachable := b.newSource(b.cfg.Routes.Router()).IsReachable(ctx)
+		isReachable := b.newSource(b.cfg.Routes.Router(), nil).IsReachable(ctx)
 		downSince = time.Now()
 		if !isReachable || b.isConnected() {
 			continue

@@ -7,9 +7,7 @@ import (
 
 	"cistern/agent/site"
 	"cistern/bridge/interest"
-	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/relay"
-	"cistern/bridge/record"
 	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/gossip/vip"
@@ -17,27 +15,22 @@ import (
 
 // peers connects the MQTT server to those of the other gateways. It implements mqtt.Site.
 type peers struct {
-	site  *site.ReplicatedSite
-	name  string // of this gateway
-	relay *relay.Relay
-}
-
-func (s *Servers) newPeers(site *site.ReplicatedSite) *peers {
-	c := relay.Config{Peers: site.Peers, Dial: site.Port.Dial, Deliver: s.deliverUnstored, Dropped: fanout.MissedCounter(s.Metrics), Logger: s.Logger}
-	return &peers{site, s.config.Gateway.Name, relay.New(c)}
-}
-
-func (s *Servers) deliverUnstored(u record.Unstored) {
-	if server := s.MQTT(); server != nil {
-		server.DeliverUnstored(u)
-	}
+	site *site.ReplicatedSite
+	name string // of this gateway
 }
 
 // exchangeInterest exchanges the interests of subscribers with the other gateways, until ctx is canceled.
 func (s *Servers) exchangeInterest(ctx context.Context) error {
-	site := s.peers.site
-	c := interest.Site{Peers: s.peers.addresses, Watch: site.Gossip.Watch, Dial: site.Port.Dial}
-	return s.Interest.Run(ctx, c, site.Port.Listener(interest.Protocol))
+	return s.Interest.Run(ctx, s.peers.links(), s.peers.site.Port.Listener(interest.Protocol))
+}
+
+// exchangeMessages exchanges live messages with the other gateways, until ctx is canceled.
+func (s *Servers) exchangeMessages(ctx context.Context) error {
+	return s.Relay.Run(ctx, s.peers.links(), s.peers.site.Port.Listener(relay.Protocol))
+}
+
+func (p *peers) links() interest.Site {
+	return interest.Site{Peers: p.addresses, Watch: p.site.Gossip.Watch, Dial: p.site.Port.Dial}
 }
 
 // addresses implements interest.Site.Peers.
@@ -58,17 +51,16 @@ func (p *peers) WasOutOfTouch(since time.Time) bool {
 
 func (p *peers) IsCutOff() bool { return p.site.Replicas.IsCutOff() }
 
-func (p *peers) HasGrownSinceLapse(id metadata.PartitionID) bool {
+func (p *peers) MayHaveGrownSinceLapse(id metadata.PartitionID) bool {
 	end, beforeLapse := p.site.Replicas.SeenEnd(id)
-	return end > beforeLapse
+	hasNoReplica := end < 0
+	return hasNoReplica || end > beforeLapse
 }
 
 func (p *peers) IsAvailable(id metadata.PartitionID) bool {
 	stream, ok := p.site.Stream(id.Stream)
 	return !ok || p.site.Forward.CheckAvailable(id, stream.Acks) == nil
 }
-
-func (p *peers) Relay(all []record.Unstored) { p.relay.Send(all) }
 
 func (p *peers) TrackVIP(client netip.AddrPort, port uint16, open bool) {
 	p.site.VIP.Track(vip.Connection{Client: client, Port: port}, open)

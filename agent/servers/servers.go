@@ -43,6 +43,7 @@ type Parts struct {
 	Time      *clock.Timekeeper
 	Records   *ingest.Accumulator
 	Interest  *interest.Registry
+	Relay     *relay.Relay
 	Budget    *ingest.Budget // nil if the disk does not wear
 	Keeper    mqtt.Keeper
 	Tables    *streams.Tables
@@ -92,7 +93,7 @@ func New(c *config.Config, version string, parts Parts) *Servers {
 	s.sessionConfig = s.newSessionConfig()
 	kafka := s.newKafkaConfig()
 	if site := s.Site.Replicated; site != nil {
-		s.peers = s.newPeers(site)
+		s.peers = &peers{site, c.Gateway.Name}
 		s.mqttConfig.Site = s.peers
 		s.mqttConfig.VirtualIP = c.Site.VIP().Addr()
 		s.sessionConfig.Alive = s.peers.isAlive
@@ -111,7 +112,7 @@ func (s *Servers) Start(start part.StartFunc) {
 		start(part.ConsumerGroups, s.groups.Run)
 	}
 	if p := s.peers; p != nil {
-		start(part.Relay, func(ctx context.Context) error { return p.relay.Run(ctx, p.site.Port.Listener(relay.Protocol)) })
+		start(part.Relay, s.exchangeMessages)
 		start(part.Interest, s.exchangeInterest)
 		start(part.ForwardedRequests, func(ctx context.Context) error { return s.kafka.ServePeers(ctx, p.site.Port.Listener(broker.Protocol)) })
 	}

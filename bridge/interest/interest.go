@@ -27,7 +27,7 @@ const commitTimeout = 2 * time.Second
 // Records holds the records that are not committed yet. It is implemented by ingest.Accumulator.
 type Records interface {
 	// Flush commits the matching records without blocking. The channels are closed once they have their results.
-	Flush(match func(stream, topic string) bool) []<-chan struct{}
+	Flush(match func(topic string) bool) []<-chan struct{}
 }
 
 // Registry holds the interests of a site. A nil Registry ignores them.
@@ -53,15 +53,15 @@ func (r *Registry) SetRecords(records Records) { r.records = records }
 
 // IsWanted reports whether somebody may be waiting for the commit of a record with this MQTT topic. Live
 // interests don't count. It does not block.
-func (r *Registry) IsWanted(stream, topic string) bool {
+func (r *Registry) IsWanted(topic string) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	for _, p := range r.peers {
-		if !p.isFollowed || p.interests.waiting.matches(stream, topic) {
+		if !p.isFollowed || p.interests.waiting.matches(topic) {
 			return true
 		}
 	}
-	return r.local.waiting.matches(stream, topic)
+	return r.local.waiting.matches(topic)
 }
 
 // Add registers an interest in the topics that match an MQTT filter, until Remove is called. It does not block.

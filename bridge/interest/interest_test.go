@@ -38,7 +38,7 @@ func TestSetMatchesLikeMQTT(t *testing.T) {
 		topic := random("a", "b", "ab", "")
 		var s set
 		s.add(filterKey(filter))
-		if got, want := s.matches("", topic), packet.Match(filter, topic); got != want && topic != "" {
+		if got, want := s.matches(topic), packet.Match(filter, topic); got != want && topic != "" {
 			t.Fatalf("filter %q, topic %q: got %t, want %t", filter, topic, got, want)
 		}
 	}
@@ -48,13 +48,13 @@ func TestSetErrsOnTheSideOfMatching(t *testing.T) {
 	deep := strings.Repeat("a/", 100)
 	var s set
 	s.add(filterKey(deep + "+"))
-	if !s.matches("", deep+"b") || s.matches("", "b") {
+	if !s.matches(deep+"b") || s.matches("b") {
 		t.Error("a deep filter must match its topics, but not all others")
 	}
 	for n := range maxShapes {
 		s.add(shape(n | 8<<levelsShift).key(0))
 	}
-	if !s.matches("", "b") {
+	if !s.matches("b") {
 		t.Error("a set with too many shapes must match everything")
 	}
 }
@@ -79,8 +79,8 @@ type gateway struct {
 	joined    chan string   // the lanes of the other gateways' commits
 }
 
-func (g *gateway) Flush(match func(stream, topic string) bool) []<-chan struct{} {
-	if !match("mqtt", "tele/a") {
+func (g *gateway) Flush(match func(topic string) bool) []<-chan struct{} {
+	if !match("tele/a") {
 		return nil
 	}
 	chans.Wake(g.flushed)
@@ -197,7 +197,7 @@ func (g *gateway) countFollowers() int {
 func (g *gateway) expectWanted(t *testing.T, when string, want bool) {
 	t.Helper()
 	synctest.Wait()
-	if got := g.IsWanted("mqtt", "tele/a"); got != want {
+	if got := g.IsWanted("tele/a"); got != want {
 		t.Errorf("%s: wanted is %t, want %t", when, got, want)
 	}
 	if flushed := chans.IsReady(g.flushed); flushed && !want {

@@ -30,15 +30,25 @@ func (r *Registry) AwaitLive(ctx context.Context, filters []string) (release fun
 func (r *Registry) AppendTargets(targets []Target, topic string) []Target {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	if r.local.live.matches("", topic) {
+	if r.local.live.matches(topic) {
 		targets = append(targets, Target{ThisGateway, r.local.liveVersion})
 	}
 	for name, p := range r.peers {
-		if p.interests.live.matches("", topic) {
+		if p.interests.live.matches(topic) {
 			targets = append(targets, Target{name, p.interests.liveVersion})
 		}
 	}
 	return targets
+}
+
+// IsTarget reports whether AppendTargets would list a gateway.
+func (r *Registry) IsTarget(gateway, topic string) bool {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	if p := r.peers[gateway]; p != nil {
+		return p.interests.live.matches(topic)
+	}
+	return gateway == ThisGateway && r.local.live.matches(topic)
 }
 
 // interests holds the keys of one gateway. The zero value is empty.

@@ -30,7 +30,7 @@ func TestLiveInterest(t *testing.T) {
 			if len(first) != 1 || first[0].Gateway != name {
 				t.Fatalf("the targets are %v, want only %q", first, name)
 			}
-			if publisher.IsWanted("mqtt", "tele/a") {
+			if publisher.IsWanted("tele/a") {
 				t.Errorf("a live interest of %q keeps the record from waiting", name)
 			}
 			subscriber.AddLive("+/a")
@@ -55,7 +55,7 @@ func TestLiveKeyMatchesLikeItsFilter(t *testing.T) {
 	for _, filter := range []string{"#", "a/b", "+/b", "a/#"} {
 		var s set
 		s.add(liveKey(filter))
-		if !s.matches("mqtt", "a/b") {
+		if !s.matches("a/b") {
 			t.Errorf("the live key of %q does not match a/b", filter)
 		}
 	}

@@ -119,7 +119,7 @@ func (s *set) remove(k key) (isGone bool) {
 }
 
 // matches reports whether any key may match a record. It takes one lookup per shape.
-func (s *set) matches(_, topic string) bool {
+func (s *set) matches(topic string) bool {
 	if len(s.shapes) > maxShapes {
 		return true
 	}

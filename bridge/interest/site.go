@@ -237,7 +237,7 @@ func (r *Registry) follow(ctx context.Context, site Site, name string, p *peer) 
 	backoff := retry.Backoff{Min: 100 * time.Millisecond, Max: 10 * time.Second}
 	for {
 		// Records may be waiting for which p has subscribers by now.
-		r.records.Flush(func(_, _ string) bool { return true })
+		r.records.Flush(func(string) bool { return true })
 		if backoff.Sleep(ctx) != nil {
 			return
 		}

@@ -12,8 +12,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/VictoriaMetrics/metrics"
+
 	"cistern/bridge/interest"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/relay"
 	"cistern/bridge/record"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/leaktest"
@@ -63,12 +66,11 @@ type fakeSite struct {
 	availableAt     time.Time
 }
 
-func (s fakeSite) WasOutOfTouch(time.Time) bool                 { return s.wasDisconnected }
-func (s fakeSite) HasGrownSinceLapse(metadata.PartitionID) bool { return s.hasGrown }
-func (s fakeSite) IsCutOff() bool                               { return s.isCutOff }
-func (s fakeSite) IsAvailable(metadata.PartitionID) bool        { return !time.Now().Before(s.availableAt) }
-func (fakeSite) Relay([]record.Unstored)                        {}
-func (fakeSite) TrackVIP(netip.AddrPort, uint16, bool)          {}
+func (s fakeSite) WasOutOfTouch(time.Time) bool                     { return s.wasDisconnected }
+func (s fakeSite) MayHaveGrownSinceLapse(metadata.PartitionID) bool { return s.hasGrown }
+func (s fakeSite) IsCutOff() bool                                   { return s.isCutOff }
+func (s fakeSite) IsAvailable(metadata.PartitionID) bool            { return !time.Now().Before(s.availableAt) }
+func (fakeSite) TrackVIP(netip.AddrPort, uint16, bool)              {}
 
 // start starts a server, and stops it at the end of the test.
 func start(t testing.TB, change ...func(*setup)) *gateway {
@@ -83,6 +85,8 @@ func start(t testing.TB, change ...func(*setup)) *gateway {
 		Logger:    slog.New(slog.DiscardHandler),
 	}}
 	config.Interest.SetRecords(st)
+	config.Relay = relay.New(relay.Config{Interest: config.Interest, Missed: new(metrics.Counter), Logger: config.Logger})
+	st.relay = config.Relay
 	for _, f := range change {
 		f(&config)
 	}

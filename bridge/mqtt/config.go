@@ -13,6 +13,7 @@ import (
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/interest"
 	"cistern/bridge/mqtt/fanout"
+	"cistern/bridge/mqtt/relay"
 	"cistern/bridge/mqtt/roster"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/record"
@@ -108,12 +109,10 @@ type Site interface {
 	WasOutOfTouch(since time.Time) bool
 	// IsCutOff reports whether this gateway has lost the majority of its site.
 	IsCutOff() bool
-	// HasGrownSinceLapse reports whether this gateway's replica of a partition has got records since it was last found out of touch.
-	HasGrownSinceLapse(metadata.PartitionID) bool
+	// MayHaveGrownSinceLapse reports whether this gateway may have read new records of a partition since it was last found out of touch.
+	MayHaveGrownSinceLapse(metadata.PartitionID) bool
 	// IsAvailable reports whether a partition has the leader and replicas that it needs to acknowledge records.
 	IsAvailable(metadata.PartitionID) bool
-	// Relay passes messages that a full disk has rejected to their [Server.DeliverUnstored].
-	Relay([]record.Unstored)
 	// TrackVIP is called when a client has authenticated through Config.VirtualIP, and again when that connection
 	// closes. port is the listener's port. It must not block.
 	TrackVIP(client netip.AddrPort, port uint16, open bool)
@@ -160,15 +159,13 @@ type Config struct {
 	// stored.
 	Origin record.Origin
 
-	// IsOwn recognizes the batches that this gateway's Appender has built; see fanout.Config.IsOwn.
-	IsOwn func(p metadata.PartitionID, producerID int64) bool
-
 	// What subscribers receive.
 	Logs      func(metadata.PartitionID) (fanout.Log, error) // nil to reject every SUBSCRIBE
 	Retained  Retained                                       // nil to disable retained messages
 	Shares    fanout.Site                                    // nil if shared subscriptions are local to this gateway
 	Sessions  session.Store                                  // nil if sessions do not outlive the process
 	Commands  Commands                                       // nil to treat records in metadata.CommandsStream like any others
+	Relay     *relay.Relay                                   // must watch the Appender's partitions; nil if subscribers receive messages only from the logs
 	Interest  *interest.Registry                             // nil if new subscriptions need not wait for uncommitted records
 	QueueQoS0 bool                                           // see fanout.Config.QueueQoS0
 	Version   string                                         // software version, published under $SYS

@@ -80,7 +80,6 @@ type conn struct {
 	removePublisher func()          // see interest.Registry.AddPublisher; nil before the first record
 	saveRetryAt     time.Duration   // since Server.startTime; when the backoff after a failed save of the session ends
 	expiry          uint32          // see session.Client; an MQTT 5 client may change it in its DISCONNECT
-	reliableCount   uint32          // number of QoS 1 and 2 messages, which a later QoS 0 message must not overtake
 	pace            pace
 	noLocal         bool // a subscription has No Local set, so records must carry the client ID
 	noSessionSpace  bool // the store had no space for the session that the client requested

@@ -26,6 +26,7 @@ type deliveries struct {
 	unacked    []session.Delivery // QoS 1 and 2 deliveries, in send order
 	outOfOrder map[uint16]bool    // packet IDs of retained and redelivered messages in unacked; the reader may be behind them
 	unsent     []session.Delivery // unacknowledged deliveries from earlier connections that have yet to be resent; see resend
+	live       liveDeliveries
 	lastID     uint16
 
 	hasSession bool // the session outlives the connection
@@ -43,6 +44,7 @@ type queued struct {
 	delivery   fanout.Delivery
 	large      *largePacket     // nil if the message is copied to the output
 	command    *outgoingCommand // nil for ordinary messages and for observers' copies
+	resendID   uint16           // the packet ID with which an earlier connection has sent the message; see liveDeliveries
 	refCounted bool             // the message is accounted for once across all queues that hold it
 }
 
@@ -89,6 +91,9 @@ func (c *conn) Deliver(m *record.Message, delivery fanout.Delivery) (accepted bo
 		return false
 	}
 	q.command = a.outgoing(delivery)
+	if delivery.QoS == 1 {
+		q.resendID = d.live.resendID(m)
+	}
 	d.queue = append(d.queue, q)
 	if len(d.queue) == 2 {
 		d.first[0] = queued{} // append has copied it
@@ -247,20 +252,28 @@ func (c *conn) withhold(q queued) {
 // acknowledgment is expected. mu must be held.
 func (c *conn) send(q queued) (id uint16) {
 	m := q.message
-	if q.delivery.QoS > 0 {
-		id = c.deliveries.nextID() // even for an expired message, as Mosquitto's test suite expects
+	d := c.deliveries
+	isResend := d.live.endResend(q.resendID)
+	switch {
+	case isResend:
+		id = q.resendID
+	case q.delivery.QoS > 0:
+		id = d.nextID() // even for an expired message, as Mosquitto's test suite expects
 	}
 	if m.Expired(time.Now()) {
 		c.s.large.release(q.large)
 		q.command.release()
 		return 0
 	}
-	if !c.writeDelivery(q, id, false) {
+	if !c.writeDelivery(q, id, isResend) {
 		return 0
 	}
 	if id != 0 {
 		u := session.Delivery{PacketID: id, QoS: q.delivery.QoS, Retain: q.delivery.Retain, Partition: m.Partition, Offset: m.Offset}
-		c.deliveries.addUnacked(u, q.delivery.Retained)
+		d.addUnacked(u, q.delivery.Retained)
+		if d.hasSession && q.delivery.Pending != nil {
+			d.live.addUnacked(id, q.delivery.Pending)
+		}
 	}
 	c.s.count.delivered.Inc()
 	return id
@@ -358,7 +371,7 @@ func (c *conn) addAlias(p *packet.Publish, topic string) {
 func (d *deliveries) nextID() uint16 {
 	for {
 		d.lastID++
-		if d.lastID != 0 && d.find(d.lastID) < 0 {
+		if d.lastID != 0 && d.find(d.lastID) < 0 && !d.live.isReserved(d.lastID) {
 			return d.lastID
 		}
 	}
@@ -421,6 +434,7 @@ func (c *conn) handleAck(t packet.Type, body []byte) error {
 	d.unacked = slices.Delete(d.unacked, i, i+1)
 	d.endShared(p.PacketID)
 	delete(d.outOfOrder, p.PacketID)
+	delete(d.live.unacked, p.PacketID)
 	c.refill()
 	return nil
 }

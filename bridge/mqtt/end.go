@@ -316,7 +316,7 @@ func (c *conn) closeSession(err error) {
 		end.HeardAt = c.lastHeard()
 	}
 	if c.expiry != 0 {
-		end.State = cmp.Or(c.state(), c.restoring, &session.State{})
+		end.State = cmp.Or(c.finalState(), c.restoring, &session.State{})
 	}
 	c.mu.Lock()
 	c.restored = false // from now on the subscriptions are incomplete

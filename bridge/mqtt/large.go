@@ -42,7 +42,7 @@ type largeKey struct {
 	offset    int64
 	time      int64 // in ms
 	size      int
-	unstored  *record.Message // set if there is no record yet; see fanout.Fanout.PublishEarly
+	unstored  *record.Message // set if there is no record yet; see fanout.Fanout.Receive
 }
 
 func keyOf(m *record.Message) largeKey {

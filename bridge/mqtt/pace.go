@@ -47,7 +47,7 @@ func (c *conn) updatePace() {
 	c.pace.patienceMillis = 0
 	c.pace.hasUnacked = c.acks.Len() > 0
 	if c.ackedAt == 0 { // it has had no PUBACK yet
-		if c.reliableCount == 0 {
+		if !c.pace.hasUnacked {
 			c.pace.networkMillis = networkMillis(progress.Of(c.net).MinRTT)
 		}
 		return
@@ -101,7 +101,7 @@ func (c *conn) sender(d *destination, p *packet.Publish) ingest.Sender {
 	from.Reviewer = c.reviewer(p, d.route.Acks == metadata.AcksNone)
 	from.IsOverdue = c.clock.overdueReads > 0
 	switch {
-	case p.QoS == 2, d.route.Local: // control traffic
+	case p.QoS == 2: // its publisher has a second round trip ahead
 	case c.activity.count <= shortVisit: // it may have connected only for this
 	case p.QoS == 0, d.route.Acks == metadata.AcksNone:
 		from.Patience = ingest.Unawaited

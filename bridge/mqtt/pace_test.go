@@ -93,7 +93,7 @@ func TestPatienceOfAMessage(t *testing.T) {
 		check("the first message", "a", 0, 0, false)
 		check("the second one", "a", 0, 0, false)
 		check("QoS 0", "a", 0, ingest.Unawaited, false)
-		check("a local stream", "local", 0, 0, false)
+		check("a local stream", "local", 0, ingest.Unawaited, false)
 		time.Sleep(time.Second)
 		check("the first one at QoS 1", "a", 1, 0, false)
 		g.store.commit(-1)

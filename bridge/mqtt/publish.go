@@ -30,30 +30,28 @@ import (
 // The ack is a PUBACK at QoS 1 and a PUBREC at QoS 2; incoming.go has the rest of QoS 2. A QoS 0 message has
 // no entry and no ack, but it is stored like any other.
 //
-// # Three ways to the subscribers
+// # Two ways to the subscribers
 //
-//	                                                     way            reaches
-//	submit ─┬─ first, if QoS 0 ────────────────────────▶ early          caught-up subscribers on this gateway
-//	        └─ then store ─┬─ committed ───────────────▶ from the log   all subscribers
-//	                       └─ disk full, QoS 0 or 1 ───▶ unstored       caught-up subscribers on all gateways
+//	                                                          way            reaches
+//	submit ─┬─ accepted ─┬─ at once, if QoS 0 or 1 ─────────▶ live           caught-up subscribers on all gateways
+//	        │            └─ committed ──────────────────────▶ from the log   all other subscribers
+//	        └─ not accepted, see below ─────────────────────▶ live           the same caught-up ones, at QoS 0
 //
-// From the log is the normal way. Nothing here calls the subscribers: on every gateway, package fanout reads the
-// committed records. This is the only way that delivers at QoS 1 or 2, or reaches a subscriber that is behind or
-// offline.
+// From the log is the way that never fails. Nothing here calls the subscribers: on every gateway, package fanout reads the
+// committed records. This is the only way that reaches a subscriber that is behind or offline.
 //
-// Early delivery spares a QoS 0 message the wait for its commit. The message is offered before it is stored, and
-// whether or not that succeeds.
+// The live way spares subscribers the wait for the disks, and so it spares the disks a commit for each message: a record that no
+// subscriber waits for can share its commit. As the Appender accepts a record, package relay passes a copy of the message to the
+// gateways that have subscribers for it. The fan-out delivers it there, and skips its record later. The publisher's ack still
+// follows the commit, so a subscriber may receive a message that is never acknowledged or stored.
 //
-// Unstored delivery keeps the site's devices talking to each other when the backlog, the records not yet drained to the
-// upstream, has filled a disk. That can last for weeks. A live copy, which is the message in memory, takes the place of
-// the record. It is delivered at QoS 0, and retained if it has that flag. If the Appender or the client's disk quota
-// reports a full disk at once, the copy is made then (publishUnstored). But the leader may report it later, or be stuck
-// behind full followers, and by then the packet is gone. So while a disk is nearly full, or was full recently, the copy
-// is made beforehand and kept in a watchList until the result is known (store).
+// Some messages come only from the log (PlanDelivery, in live.go), and so does any that the live way drops. Their records don't
+// wait for others. The publisher's next messages wait for them in the fan-out, which keeps them in order.
 //
-// A QoS 0 message can take several ways, and the fan-out delivers it to each subscriber only once. A QoS 1
-// message that was delivered unstored arrives again from the log once there is space, and it or its resend is
-// committed. QoS 2 allows no such duplicate, so it only ever comes from the log.
+// The live way also keeps the site's devices talking to each other when nothing can be stored. The backlog, the records not yet
+// drained to the upstream, can fill a disk for weeks. If the Appender does not accept a QoS 0 message for now, or a full disk
+// rejects one at QoS 1, the message goes live without a record (publishUnstored, in unstored.go). One at QoS 1 arrives again once
+// there is space and its resend is committed. QoS 2 allows no such duplicate.
 //
 // # Messages that are not stored
 //
@@ -64,9 +62,9 @@ import (
 //	reserved topic                          dropped                      rejected
 //	other size limits, no route, denied     kept if there is space       rejected
 //	drained by this site and brought back   ignored                      acknowledged: it is already upstream
-//	disk full, or quota used up             dropped, but goes unstored   deferred; QoS 1 also goes unstored
-//	no buffer space in the Appender         dropped; a large one waits   the connection waits
-//	other errors, such as too few replicas  dropped                      deferred
+//	disk full, or quota used up             dropped, but goes live       deferred; QoS 1 also goes live
+//	no buffer space in the Appender         the same; a large one waits  the connection waits
+//	other errors, such as too few replicas  dropped, but goes live       deferred
 //
 // A message that has waited through a failure may be withdrawn; see review.go.
 //
@@ -90,19 +88,16 @@ import (
 // # Goroutines and locks
 //
 // Every function in this file runs on the connection's serving goroutine, and is called with no lock held. That
-// goroutine alone uses the scratch memory, the route cache, reliableCount and pace.
+// goroutine alone uses the scratch memory, the route cache and pace.
 //
 //	goroutine           does                                    holding
 //	serving             adds, settles and defers entries        conn.mu, which it releases while it waits for acks
-//	                    queues an early message                 the fan-out's read lock
-//	                    queues a live copy                      unstored.mu, after watchList.mu if it was watched
 //	                    calls the Appender, which may block     nothing
+//	                    queues a live message                   the Appender's lock, then those of the relay and the mailboxes
 //	Appender            Complete, Flush                         conn.mu
-//	                    queues or frees a watched copy          watchList.mu, then unstored.mu; so does the list's timer
 //	writer              writes the acks                         conn.mu to take the output, nothing while it waits
-//	runUnstored         hands live copies to the fan-out        the fan-out's read lock
-//	                    and relays them to other gateways       nothing
-//	fan-out tail        delivers, in all three ways             the fan-out's read lock, then the subscriber's conn.mu
+//	relay               sends live messages to another gateway  nothing
+//	fan-out tail        delivers, in both ways                  the fan-out's read lock, then the subscriber's conn.mu
 //
 // A publisher thus never waits for a slow subscriber. Nobody waits for the disk or the network while holding
 // conn.mu, because a Complete that blocked on it would delay the acks of all clients.
@@ -207,7 +202,7 @@ var noWait = func() context.Context {
 const qos0WaitBytes = 256 << 10
 
 // contextForQoS0 returns the context for storing a QoS 0 message. Waiting for buffer space would also hold up the client's
-// next messages, and their early delivery.
+// next messages, and their live delivery.
 func contextForQoS0(ctx context.Context, p *packet.Publish) context.Context {
 	if len(p.Payload) >= qos0WaitBytes {
 		return ctx
@@ -236,7 +231,7 @@ func (c *conn) publishReliable(d *destination, p *packet.Publish, seq uint64) {
 		return
 	}
 	// Once a message is deferred, storing a later one in its partition would put that ahead of the resend. But a
-	// message that subscribers can get unstored must go on to submit, where store fails with the same cause.
+	// message that subscribers can get without a record must go on to submit, where store fails with the same cause.
 	if cause := c.deferred.cause(d.partition); cause != nil {
 		if goesUnstored := mayGoUnstored(p) && errors.Is(cause, ingest.ErrFull); !goesUnstored {
 			c.deferAck(d, seq, cause)
@@ -268,11 +263,11 @@ func (c *conn) publishReliable(d *destination, p *packet.Publish, seq uint64) {
 // which the client resends p to another gateway, which first searches the log for it; see incoming.go.
 func (c *conn) isRecoverable(p *packet.Publish) bool { return p.QoS == 2 && c.expiry != 0 }
 
-// ---- The three ways to the subscribers ----
+// ---- The two ways to the subscribers ----
 
 // submit turns p into a record, and starts it on each way that applies. If it returns nil, the Appender has the
 // record and will report the result to done, which may be nil. Otherwise the record is not stored and done is not
-// called, although subscribers may still receive the message early or unstored.
+// called, although subscribers may still receive the message live.
 func (c *conn) submit(ctx context.Context, d *destination, p *packet.Publish, done ingest.Completion, seq uint64) error {
 	// These checks come first, because such a message must not reach subscribers in any way.
 	if d.route == nil {
@@ -288,17 +283,9 @@ func (c *conn) submit(ctx context.Context, d *destination, p *packet.Publish, do
 		c.usedLocally.Store(true)
 	}
 
-	// Early. This precedes store, so that the fan-out knows the message by the time it reads the record.
-	if p.QoS == 0 {
-		c.publishEarly(d, r)
-	} else {
-		c.reliableCount++
-	}
-	// From the log, or unstored if the disk later turns out to be full.
 	err := c.store(ctx, d, p, r, done, seq)
-	// Unstored. detectFull comes first, since a full disk at any QoS makes the server watch the next records.
-	if c.s.detectFull(err) && mayGoUnstored(p) {
-		c.publishUnstored(d, p, r)
+	if err != nil {
+		c.publishUnstored(d, p, r, err)
 	}
 	return err
 }
@@ -329,32 +316,8 @@ func (c *conn) toRecord(d *destination, p *packet.Publish) *batch.Record {
 	return r
 }
 
-// publishEarly offers a QoS 0 message to this gateway's subscribers ahead of its commit.
-func (c *conn) publishEarly(d *destination, r *batch.Record) {
-	// QoS 1 and 2 messages wait for their commit, so this one could overtake any that the client has published since
-	// the topic's last QoS 0 message. The fan-out then holds it back, and subscribers get it from the log.
-	mayOvertake := d.reliableBefore != c.reliableCount
-	if c.clock.overdueReads > 0 && c.s.mayBeOvertaken(d.partition, r) {
-		c.s.fanout.HoldForLog(d.partition, d.topic, r)
-	} else {
-		c.s.fanout.PublishEarly(d.partition, d.topic, r, mayOvertake)
-	}
-	d.reliableBefore = c.reliableCount
-}
-
-// mayBeOvertaken reports whether a record that arrives late may be older than what subscribers have received from the site since.
-// That is so once a cut has ended. Replication can resume before the failure detector notices that, which matters for
-// a retained message, since subscribers would keep its value.
-func (s *Server) mayBeOvertaken(p metadata.PartitionID, r *batch.Record) bool {
-	site := s.config.Site
-	if site == nil {
-		return false
-	}
-	return !site.IsCutOff() || (r.IsRetained() && site.HasGrownSinceLapse(p))
-}
-
-// store passes p's record to the Appender, and watches it if the disk may be full. It returns an error if the record
-// was not accepted, which wraps ingest.ErrFull if the disk is full for this client.
+// store passes p's record to the Appender, which starts it on both ways. It returns an error if the record was not
+// accepted, which wraps ingest.ErrFull if the disk is full for this client.
 func (c *conn) store(ctx context.Context, d *destination, p *packet.Publish, r *batch.Record, done ingest.Completion, seq uint64) error {
 	// See publishReliable. A QoS 0 message is never resent, so making it wait its turn would lose it.
 	if cause := c.deferred.cause(d.partition); cause != nil && p.QoS > 0 {
@@ -368,49 +331,11 @@ func (c *conn) store(ctx context.Context, d *destination, p *packet.Publish, r *
 	}
 	c.awaitEarlierRecords(d, p)
 	from := c.sender(d, p)
-	// Copying every message is too expensive for normal operation. If a record that is not watched fails later,
-	// it is not delivered unstored.
-	var live *liveCopy
-	if joinsBacklog && mayGoUnstored(p) && c.s.mayBeFull() {
-		live = c.liveCopyOf(d, p, r)
+	if !c.mayBeOutdated(d, r) {
+		c.s.PlanDelivery(&from, r)
 	}
-	if live == nil {
-		return c.s.config.Appender.AppendFrom(ctx, from, d.partition, r, done, seq)
+	if joinsBacklog && p.Retain && mayGoUnstored(p) {
+		return c.appendWatched(ctx, from, d.partition, r, done, seq)
 	}
-	if c.watching == nil {
-		c.watching = &watchList{handler: c.s, waiter: c}
-	}
-	// The result may arrive before AppendFrom returns, so the record must be in the list first.
-	watchedDone := c.watching.add(live, done)
-	err := c.s.config.Appender.AppendFrom(ctx, from, d.partition, r, watchedDone, seq)
-	if err != nil {
-		c.watching.end(watchedDone, false) // if the disk is full, submit delivers the message after the earlier ones
-	}
-	return err
-}
-
-// mayGoUnstored reports whether p may be delivered without a record. Its resend would be a duplicate, which QoS 2
-// forbids.
-func mayGoUnstored(p *packet.Publish) bool { return p.QoS < 2 }
-
-// publishUnstored queues a message for the subscribers on all gateways, after a full disk has refused its record.
-func (c *conn) publishUnstored(d *destination, p *packet.Publish, r *batch.Record) {
-	// It must not overtake the client's earlier records in the partition, so it waits for their results. Those may
-	// not come while the followers are full too. After commitWait, their live copies therefore go first.
-	if c.watching != nil && c.watching.has(d.partition) {
-		c.mu.Lock()
-		c.awaitAcksBriefly(func() bool { return c.watching.has(d.partition) && c.checkStop() == nil })
-		c.mu.Unlock()
-		c.watching.deliver(func(id metadata.PartitionID) bool { return id == d.partition })
-	}
-	c.s.publishUnstored(c.liveCopyOf(d, p, r))
-}
-
-// liveCopyOf returns a live copy of p. It returns nil if there is no memory for one, or if p is a replayed message.
-func (c *conn) liveCopyOf(d *destination, p *packet.Publish, r *batch.Record) *liveCopy {
-	if p.QoS == 0 {
-		return c.s.newLiveCopy(d, r, nil)
-	}
-	// The client resends the message until it is stored. The ID keeps subscribers from getting it on every try.
-	return c.s.newLiveCopy(d, r, &publishID{c.client, c.verifiedUser(), p.PacketID})
+	return c.s.config.Appender.AppendFrom(ctx, from, d.partition, r, done, seq)
 }

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"cistern/bridge/mqtt/packet"
@@ -302,29 +301,4 @@ func TestPublishAllocatesNothing(t *testing.T) {
 	if allocs != 0 {
 		t.Errorf("%v allocations per PUBLISH, want 0", allocs)
 	}
-}
-
-// A QoS 0 message may be delivered before its commit, but never ahead of an earlier message from the same
-// publisher.
-func TestQoS0DoesNotOvertake(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		g := start(t, inMemory)
-		valve, panel := g.connect(packet.V311, "valve"), g.connect(packet.V311, "panel")
-		valve.subscribe("valve", 1)
-		for range 2 { // until the subscriber gets messages early
-			time.Sleep(time.Second)
-			panel.publish("valve", 0, 0)
-			g.store.commitNext(1)
-			valve.wantOnly("x 0")
-		}
-		panel.publish("valve", 0, 0, payload("early"))
-		valve.wantOnly("early 0")
-		panel.publish("valve", 1, 1, payload("CLOSE"))
-		panel.publish("other", 0, 0)
-		panel.publish("valve", 0, 0, payload("open"))
-		panel.publish("valve", 0, 0, payload("half"))
-		valve.wantOnly()
-		g.store.commitNext(5)
-		valve.wantOnly("CLOSE 1", "open 0", "half 0")
-	})
 }

@@ -99,8 +99,6 @@ type destination struct {
 	route     *route // nil if the topic has no route
 	partition metadata.PartitionID
 	key       []byte
-
-	reliableBefore uint32 // conn.reliableCount at the topic's last QoS 0 message
 }
 
 // resolve returns the destination for a topic, which must not be empty.

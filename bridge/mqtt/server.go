@@ -133,7 +133,11 @@ func New(config Config) *Server {
 	routed := func(filter string) []metadata.PartitionID { return config.Routes.Router().selected(filter) }
 	s.fanout = fanout.New(fanout.Config{Logs: config.Logs, Routed: routed, Routable: config.Routes.Routable, Retained: s.retained(), Site: config.Shares,
 		Seconds: s.sessions.Seconds, Memory: (*fanoutMemory)(s.memory),
-		Report: s.problems.ReportShortage, Lists: &s.memory.queues, Missed: s.count.deliveryMissed, QueueQoS0: config.QueueQoS0, IsOwn: config.IsOwn, Interest: config.Interest, Logger: log})
+		Report: s.problems.ReportShortage, Lists: &s.memory.queues, Missed: s.count.deliveryMissed, QueueQoS0: config.QueueQoS0, Interest: config.Interest, Logger: log,
+		HasPeers: config.Site != nil, IsAvailable: s.isAvailable})
+	if config.Relay != nil {
+		config.Relay.SetReceiver(s.fanout)
+	}
 	return s
 }
 

@@ -121,7 +121,9 @@ func (c *conn) restoreState(s *session.State) error {
 	c.expectDeliveries(s.Positions)
 	c.mu.Lock()
 	c.deliveries.unsent = s.Unacked
+	c.deliveries.live.restore(s.UnackedLive)
 	c.mu.Unlock()
+	c.reader.RestoreAhead(s.Ahead)
 	for _, sub := range s.Subscriptions {
 		if err := c.reader.Restore(sub, c.s.partitions(topicFilter(sub.Filter))); err != nil {
 			return err
@@ -245,7 +247,19 @@ func redeliveryOptions(d session.Delivery, m *record.Message, subscriptions []pa
 // state returns a snapshot of the session, or nil before it has been restored and after the client has
 // disconnected. The positions are read first, so that a message delivered concurrently is redelivered after a
 // crash rather than lost. It may be called from any goroutine.
-func (c *conn) state() *session.State {
+func (c *conn) state() *session.State { return c.stateWith(nil) }
+
+// finalState is like state, and also lists the messages that the client has received ahead of its positions. That list would
+// be outdated by the time that an earlier snapshot is needed.
+func (c *conn) finalState() *session.State {
+	if c.reader == nil {
+		return c.state()
+	}
+	return c.stateWith(c.reader.Ahead())
+}
+
+// stateWith implements state. ahead comes from fanout.Reader.Ahead.
+func (c *conn) stateWith(ahead []uint64) *session.State {
 	s := &session.State{}
 	c.mu.Lock()
 	d := c.deliveries
@@ -270,6 +284,7 @@ func (c *conn) state() *session.State {
 		return s
 	}
 	s.Unacked = slices.Concat(d.ownUnacked(), d.unsent)
+	d.saveLive(s, ahead)
 	for _, u := range d.unacked { // account for those sent after the call to Positions
 		if at, ok := s.Positions[u.Partition]; ok && !d.outOfOrder[u.PacketID] && d.shared[u.PacketID].message == nil {
 			s.Positions[u.Partition] = max(at, u.Offset+1)
@@ -277,7 +292,7 @@ func (c *conn) state() *session.State {
 	}
 	for _, q := range d.queue {
 		if !q.delivery.Retained && q.delivery.Share == nil {
-			lowerPosition(s.Positions, q.message)
+			lowerPosition(s.Positions, &q)
 		}
 	}
 	dropPassedStarts(s)
@@ -294,10 +309,14 @@ func dropPassedStarts(s *session.State) {
 	}
 }
 
-// lowerPosition rewinds the position in m's partition to m, which was queued but not sent.
-func lowerPosition(positions map[metadata.PartitionID]int64, m *record.Message) {
-	if at, ok := positions[m.Partition]; ok {
-		positions[m.Partition] = min(at, m.Offset)
+// lowerPosition rewinds a position to the record of a message that was queued but not sent.
+func lowerPosition(positions map[metadata.PartitionID]int64, q *queued) {
+	partition, offset, hasRecord := q.message.Partition, q.message.Offset, true
+	if live := q.delivery.Pending; live != nil {
+		partition, offset, hasRecord = live.Record()
+	}
+	if at, ok := positions[partition]; ok && hasRecord {
+		positions[partition] = min(at, offset)
 	}
 }
 
@@ -358,10 +377,14 @@ func (s *Server) PublishWill(ctx context.Context, client string, o session.Owner
 		err = errDiskQuota
 		r := m.ToRecord(&w.Message, &opts, time.Now())
 		if d.route.Local || s.config.DiskQuota.Take(opts.Principal, client, w.Message.Size(packet.V5)) {
-			err = s.config.Appender.AppendFrom(noWait, ingest.Sender{Topic: d.topic, Reviewer: willReviewer{ctx}}, d.partition, r, willCompletion(done), 0)
+			from := ingest.Sender{Principal: opts.Principal, Client: client, Topic: d.topic, Reviewer: willReviewer{ctx}}
+			if s.isInTouch(d.partition) { // otherwise it may wait, and be withdrawn
+				s.PlanDelivery(&from, r)
+			}
+			err = s.config.Appender.AppendFrom(noWait, from, d.partition, r, willCompletion(done), 0)
 		}
-		if s.detectFull(err) {
-			s.publishUnstored(s.newLiveCopy(d, r, &publishID{client: client, user: o.User}))
+		if s.detectFull(err) && !s.isRepeated(publishID{client: client, user: o.User}, d.topic, r) {
+			s.PublishUnstored(d.partition, client, r)
 		}
 	}
 	switch {

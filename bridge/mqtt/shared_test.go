@@ -119,7 +119,7 @@ func TestSharedWhileACLChanges(t *testing.T) {
 	g := autoCommit(start(t, func(c *setup) { c.Access = &changingACL{} }))
 	c := g.connect(packet.V5, "c")
 	c.subscribe("$share/g/#", 1)
-	c.publish("a", 0, 0)
+	g.connect(packet.V5, "pub").publishAcked("a", 1)
 	c.expectTopic("a")
 }
 

@@ -399,7 +399,7 @@ func TestLargeMessageWhileLogIsUnreadable(t *testing.T) {
 			first, second, pub := g.connect(packet.V311, "first"), g.connect(packet.V311, "second"), g.connect(packet.V311, "pub")
 			for i, c := range []*client{first, second} {
 				c.subscribe(fmt.Sprint(i), 0)
-				pub.publishAcked(fmt.Sprint(i), 1, withPayload(noise(i, 200_000)))
+				pub.publishAcked(fmt.Sprint(i), 1, withPayload(noise(i, 200_000)), func(p *packet.Publish) { p.Dup = true }) // it comes from the log
 				synctest.Wait()
 			}
 			log := g.store.log(metadata.PartitionID{Stream: "mqtt"})

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/fanout"
+	"cistern/bridge/mqtt/relay"
 	"cistern/gossip/base/chans"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -27,6 +28,8 @@ type store struct {
 	checkRecord  func(metadata.PartitionID, *batch.Record) error // returns Append's error for a record; may be nil
 	commitError  error                                           // the result of every commit
 	storesFailed bool                                            // failed commits still append their records to the log
+
+	relay *relay.Relay // may be nil
 
 	committing sync.Mutex // one commit at a time, as in a real journal
 }
@@ -50,11 +53,11 @@ func (s *store) Append(ctx context.Context, p metadata.PartitionID, r *batch.Rec
 }
 
 // Flush implements interest.Records. Unlike the original, it leaves the commit to the test.
-func (s *store) Flush(match func(stream, topic string) bool) (done []<-chan struct{}) {
+func (s *store) Flush(match func(topic string) bool) (done []<-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, u := range s.pending {
-		if u.record.IsRetained() && match(u.partition.Stream, u.from.Topic) {
+		if u.record.IsRetained() && match(u.from.Topic) {
 			done = append(done, u.finished)
 		}
 	}
@@ -71,6 +74,9 @@ func (s *store) AppendFrom(_ context.Context, from ingest.Sender, p metadata.Par
 		if err := s.checkRecord(p, r); err != nil {
 			return err
 		}
+	}
+	if s.relay != nil && s.relay.Watch(p).Queued(from, r) {
+		from.Patience = 0
 	}
 	s.pending = append(s.pending, uncommitted{p, copyRecord(r), c, seq, from, make(chan struct{})})
 	s.arrived <- struct{}{}
@@ -151,6 +157,13 @@ func (s *store) finish(records []uncommitted) {
 		}
 		if w.finished != nil {
 			close(w.finished)
+		}
+		if s.relay != nil && w.finished != nil {
+			end := offset + 1
+			if err != nil {
+				end = -1
+			}
+			s.relay.Watch(w.partition).Completed(1, end, err)
 		}
 	}
 	for _, c := range flush {

@@ -85,7 +85,7 @@ func (c *conn) awaitInterest(filters []string) (release func()) {
 			allowed = append(allowed, topicFilter(filter))
 		}
 	}
-	return c.s.config.Interest.Await(c.ctx, allowed)
+	return c.s.config.Interest.AwaitLive(c.ctx, allowed)
 }
 
 func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {

@@ -18,7 +18,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-func TestSubscribersGetCommittedRecordsOnly(t *testing.T) {
+func TestSubscribersGetWhatIsPublishedFromNowOn(t *testing.T) {
 	forVersions(t, func(t *testing.T, v packet.Version) {
 		g := start(t)
 		pub, sub := g.connect(v, "pub"), g.connect(v, "sub")
@@ -30,9 +30,7 @@ func TestSubscribersGetCommittedRecordsOnly(t *testing.T) {
 			t.Fatalf("got %v, want QoS 1", r)
 		}
 		pub.publish("plant/temp", 1, 2)
-		g.store.await(1)
-		sub.ping() // no delivery before the commit
-		g.store.commit(1)
+		g.store.commitNext(1)
 		p := sub.expectPublish()
 		type summary struct {
 			Topic       string

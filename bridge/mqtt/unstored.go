@@ -8,23 +8,22 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/fanout"
+	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 )
 
-// This file delivers the messages that a full disk has rejected, so that local publish/subscribe keeps working
-// regardless of the backlog. publish.go explains when a message takes this way.
-//
-//	conn ─▶ Appender ─ErrFull─▶ unstored.queue ─▶ fan-out here, Retained, Site.Relay ─▶ fan-out at other gateways
+// This file handles the messages that can't be stored, so that local publish/subscribe keeps working regardless of the
+// backlog. They go live without a record, and if a full disk is the cause, a retained one still becomes its topic's value.
 
 // unstored holds the server's state for messages that were rejected because the disk is full.
 type unstored struct {
 	lastFull atomic.Int64 // when the disk last rejected a record, since Server.startTime; 0 if it never has
 
 	mu      sync.Mutex
-	queue   []record.Unstored // their memory is reserved from memory.queues
+	queue   []record.Unstored // to be retained; their memory is reserved from memory.queues
 	running bool              // runUnstored is running
 	seen    seenMessages
 }
@@ -33,7 +32,7 @@ type unstored struct {
 const watchAfterFull = 10 * time.Minute
 
 // mayBeFull reports whether a leader might reject upcoming records. Only then is it worth keeping a copy of
-// each one; see watchList.
+// each retained one; see watchList.
 func (s *Server) mayBeFull() bool {
 	if last := time.Duration(s.unstored.lastFull.Load()); last != 0 && time.Since(s.startTime)-last < watchAfterFull {
 		return true
@@ -49,68 +48,90 @@ func (s *Server) detectFull(err error) (full bool) {
 	return full
 }
 
-// liveCopy is a message that may have to be delivered without its record.
-type liveCopy struct {
-	message     *record.Message // its memory is reserved from memory.queues
-	partition   metadata.PartitionID
-	id          *publishID // nil if the message is never resent
-	wasAppended bool       // see record.Unstored.MayBeStored
+// mayGoUnstored reports whether p may be delivered without a record. Its resend would be a duplicate, which QoS 2
+// forbids.
+func mayGoUnstored(p *packet.Publish) bool { return p.QoS < 2 }
+
+// publishUnstored passes on a message whose record the Appender has not accepted, if the cause allows that.
+func (c *conn) publishUnstored(d *destination, p *packet.Publish, r *batch.Record, cause error) {
+	isFull := c.s.detectFull(cause) // at any QoS, this makes the server watch the next records
+	switch {
+	case !mayGoUnstored(p), isPermanent(cause), c.mayBeOutdated(d, r):
+	case !isFull && p.QoS == 0: // one at QoS 1 is resent within seconds
+		c.s.relayUnstored(d.partition, c.client, d.topic, r, false)
+	case !isFull:
+	case p.QoS == 1 && c.s.isRepeated(publishID{c.client, c.verifiedUser(), p.PacketID}, d.topic, r):
+	default:
+		c.s.relayUnstored(d.partition, c.client, d.topic, r, true)
+		if p.Retain {
+			c.awaitWatched(d.partition)
+			c.s.retainUnstored(c.s.copyToRetain(d.partition, d.topic, r))
+		}
+	}
 }
 
-// newLiveCopy returns a live copy of r. It returns nil if subscribers must not receive the record, or if
-// there is no memory for it.
-func (s *Server) newLiveCopy(d *destination, r *batch.Record, id *publishID) *liveCopy {
-	if record.IsCopy(r) {
+// PublishUnstored delivers a will, or a QoS 0 message from another broker, after its record was rejected because the disk
+// is full. It copies r and never blocks.
+func (s *Server) PublishUnstored(p metadata.PartitionID, client string, r *batch.Record) {
+	topic := record.TopicOf(r)
+	s.relayUnstored(p, client, topic, r, true)
+	if r.IsRetained() {
+		s.retainUnstored(s.copyToRetain(p, topic, r))
+	}
+}
+
+func (s *Server) relayUnstored(p metadata.PartitionID, client, topic string, r *batch.Record, isFull bool) {
+	if s.config.Relay == nil || record.IsCopy(r) {
+		return
+	}
+	if isFull {
+		s.count.unstored.Inc()
+	}
+	s.config.Relay.PublishUnstored(p, client, topic, r, isFull)
+}
+
+// copyToRetain returns a copy of a retained message, for retainUnstored or discardCopy. It returns nil if the message must
+// not be retained, or if there is no memory for it.
+func (s *Server) copyToRetain(p metadata.PartitionID, topic string, r *batch.Record) *record.Unstored {
+	if s.config.Retained == nil || record.IsCopy(r) {
 		return nil
 	}
-	m := record.FromRecord(metadata.PartitionID{}, r, d.topic)
+	m := record.FromRecord(metadata.PartitionID{}, r, topic)
 	m.QoS = 0
 	if !s.memory.queues.Reserve(m.Size) {
 		return nil
 	}
-	return &liveCopy{message: m, partition: d.partition, id: id}
+	return &record.Unstored{Message: m, Partition: p}
 }
 
-// publishUnstored queues a message for the subscribers, unless they have already received it. l may be nil.
-// It never blocks.
-func (s *Server) publishUnstored(l *liveCopy) {
-	if l == nil {
+func (s *Server) discardCopy(u *record.Unstored) { s.memory.queues.Release(u.Message.Size) }
+
+// retainUnstored queues a message to be retained without a record. message may be nil. It never blocks.
+func (s *Server) retainUnstored(message *record.Unstored) {
+	if message == nil {
 		return
 	}
 	u := &s.unstored
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if l.id != nil && u.seen.add(*l.id, l.message) {
-		s.discardLiveCopy(l)
-		return
-	}
-	s.count.unstored.Inc()
-	u.queue = append(u.queue, record.Unstored{Message: l.message, Partition: l.partition, MayBeStored: l.wasAppended})
+	u.queue = append(u.queue, *message)
 	if !u.running {
 		u.running = true
 		go s.runUnstored()
 	}
 }
 
-// runUnstored delivers queued messages until the queue is empty. It runs on its own goroutine, because it may
-// have to wait for other gateways.
+// runUnstored retains the queued messages. It runs on its own goroutine, because it may have to wait for other gateways.
 func (s *Server) runUnstored() {
 	for all := s.unstored.take(); len(all) > 0; all = s.unstored.take() {
 		ends := map[metadata.PartitionID]int64{}
-		for i := range all {
-			u := &all[i]
+		for _, u := range all {
 			if _, ok := ends[u.Partition]; !ok {
 				ends[u.Partition] = s.committedEnd(u.Partition)
 			}
 			u.Before = ends[u.Partition]
-			if u.Message.Retain && s.config.Retained != nil {
-				s.config.Retained.RetainUnstored(*u)
-			}
-			s.memory.queues.Release(u.Message.Size)
-			s.fanout.PublishUnstored(*u)
-		}
-		if s.config.Site != nil {
-			s.config.Site.Relay(all)
+			s.config.Retained.RetainUnstored(u)
+			s.discardCopy(&u)
 		}
 	}
 }
@@ -141,16 +162,6 @@ func (s *Server) committedEnd(p metadata.PartitionID) int64 {
 	return log.HighWatermark()
 }
 
-// PublishUnstored delivers a QoS 0 message from another broker to the site's subscribers, after its record
-// was rejected because the disk is full. It copies r and never blocks.
-func (s *Server) PublishUnstored(p metadata.PartitionID, r *batch.Record) {
-	s.publishUnstored(s.newLiveCopy(&destination{topic: record.TopicOf(r), partition: p}, r, nil))
-}
-
-// DeliverUnstored offers a message that another gateway could not store to this gateway's subscribers. It
-// never blocks.
-func (s *Server) DeliverUnstored(u record.Unstored) { s.fanout.PublishUnstored(u) }
-
 // publishID identifies a message that its sender resends until it is stored. Wills use packet ID 0.
 type publishID struct {
 	client, user string
@@ -172,13 +183,18 @@ const (
 
 var seenSeed = maphash.MakeSeed()
 
-// add records m, and reports whether it is identical to the previous message with the same packet ID.
-func (s *seenMessages) add(id publishID, m *record.Message) (repeated bool) {
+// isRepeated notes a message that goes live without a record, and reports whether it is identical to the previous one with its ID.
+func (s *Server) isRepeated(id publishID, topic string, r *batch.Record) bool {
+	s.unstored.mu.Lock()
+	defer s.unstored.mu.Unlock()
+	return s.unstored.seen.add(id, record.ContentSum(topic, r.Value))
+}
+
+func (s *seenMessages) add(id publishID, content uint64) (repeated bool) {
 	if len(s.current) >= maxSeen || s.current == nil || time.Since(s.since) >= seenLifetime {
 		s.current, s.previous, s.since = map[uint64]uint64{}, s.current, time.Now()
 	}
 	key := maphash.Comparable(seenSeed, id)
-	content := maphash.String(seenSeed, m.Topic) + 3*maphash.Bytes(seenSeed, m.Payload)
 	last, ok := s.current[key]
 	if !ok {
 		last, ok = s.previous[key]
@@ -197,9 +213,6 @@ func (s *Server) forgetWill(client, user string) {
 	delete(u.seen.current, key)
 	delete(u.seen.previous, key)
 }
-
-// discardLiveCopy frees a live copy that is no longer needed.
-func (s *Server) discardLiveCopy(l *liveCopy) { s.memory.queues.Release(l.message.Size) }
 
 // isFull reports whether a partition rejects records because a disk is full.
 func (s *Server) isFull(p metadata.PartitionID) bool {

@@ -221,46 +221,52 @@ func TestWillWhileTheDiskIsFull(t *testing.T) {
 	})
 }
 
-// positionRecorder records the positions that the retained index and the other gateways are given.
+// positionRecorder records the positions that the retained index is given.
 type positionRecorder struct {
-	fakeSite
 	fanout.Retained
-	passed *[]int64
+	positions chan int64
 }
 
-func (r positionRecorder) RetainUnstored(u record.Unstored) { *r.passed = append(*r.passed, u.Before) }
-func (r positionRecorder) Relay(all []record.Unstored)      { *r.passed = append(*r.passed, all[0].Before) }
+func (r positionRecorder) RetainUnstored(u record.Unstored) { r.positions <- u.Before }
 
-// A relayed message waits for the records that precede it, but not forever. The other gateways and the
-// retained index are given the same position.
-func TestUnstoredMessageKeepsItsPosition(t *testing.T) {
+// A retained message becomes its topic's value after the client's earlier ones, whenever the disk turns out to be full.
+func TestRetainedWhileTheDiskIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var passed []int64
+		positions := make(chan int64, 8)
 		g := startFull(t, func(c *setup) {
 			withRetained(c)
-			recorder := positionRecorder{Retained: c.Retained, passed: &passed}
-			c.Retained = recorder
-			c.Site = recorder
+			c.Retained = positionRecorder{c.Retained, positions}
 		})
-		relay := func(text string, before int64) {
-			g.DeliverUnstored(record.Unstored{Message: &record.Message{Topic: "t", Payload: []byte(text)}, Partition: metadata.PartitionID{Stream: "mqtt"}, Before: before})
-		}
 		c := g.connect(packet.V311, "c")
-		c.publish("t", 1, 1, payload("stored 0"))
-		c.publish("t", 1, 2, payload("stored 1"))
-		relay("between", 1)
-		relay("never reached", 9)
-		g.panel.wantOnly()
-		g.store.commit(-1)
-		g.panel.wantOnly("stored 0 1", "between 0", "stored 1 1", "never reached 0")
-
-		g.full.Store(true)
-		c.expectAck(packet.TypePuback)
-		c.expectAck(packet.TypePuback)
-		c.publish("t", 0, 0, func(p *packet.Publish) { p.Retain = true })
-		g.panel.wantOnly("x 0")
-		if !slices.Equal(passed, []int64{2, 2}) {
-			t.Errorf("Retain and Relay got offsets %v, want 2 and 2", passed)
+		send := func(text string, full bool) {
+			g.full.Store(full)
+			c.publish("t", 0, 0, payload(text), func(p *packet.Publish) { p.Retain = true })
+			synctest.Wait()
 		}
+		expect := func(when string, want ...int64) {
+			t.Helper()
+			synctest.Wait()
+			var got []int64
+			for len(positions) > 0 {
+				got = append(got, <-positions)
+			}
+			if !slices.Equal(got, want) {
+				t.Errorf("%s: retained before the offsets %v, want %v", when, got, want)
+			}
+		}
+		send("1", true)
+		expect("rejected at once", 0)
+		send("2", false)
+		send("3", true)
+		g.panel.wantOnly("1 0", "2 0", "3 0")
+		expect("while an earlier one is pending")
+		g.store.commit(-1)
+		expect("after that is stored", 1)
+		send("4", false)
+		g.store.commitError = ingest.ErrFull
+		g.store.commit(-1)
+		expect("rejected by its leader", 1)
+		time.Sleep(time.Minute)
+		g.panel.wantOnly("4 0")
 	})
 }

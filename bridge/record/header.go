@@ -127,6 +127,17 @@ func IsCopy(r *batch.Record) bool {
 // IsQoS0 reports whether a record was published at QoS 0.
 func IsQoS0(r *batch.Record) bool { return string(header(r, HeaderQoS)) == "0" }
 
+// QoS returns the QoS at which a record was published.
+func QoS(r *batch.Record) byte {
+	if value := header(r, HeaderQoS); len(value) == 1 {
+		return min(2, value[0]-'0')
+	}
+	return 1
+}
+
+// IsResend reports whether a record's PUBLISH had the DUP flag.
+func IsResend(r *batch.Record) bool { return header(r, headerDup) != nil }
+
 // header returns the value of the first header with this name, or nil.
 func header(r *batch.Record, name string) []byte {
 	for i := range r.Headers {

@@ -58,6 +58,14 @@ func FromRecord(p metadata.PartitionID, r *batch.Record, topic string) *Message 
 	return m
 }
 
+// Clone returns a copy of m that is in no queue. It shares the payload and the properties.
+func (m *Message) Clone() *Message {
+	return &Message{
+		Topic: m.Topic, Client: m.Client, Principal: m.Principal, Payload: m.Payload, QoS: m.QoS, Retain: m.Retain, Time: m.Time, ClockUnset: m.ClockUnset,
+		Expires: m.Expires, Properties: m.Properties, Command: m.Command, Partition: m.Partition, Offset: m.Offset, Size: m.Size,
+	}
+}
+
 func (m *Message) setCommand(r *batch.Record) {
 	if id := header(r, HeaderCommand); id != nil {
 		m.Command = &Command{Device: string(header(r, HeaderDevice)), After: ParseBarrier(string(header(r, HeaderAfter)))}

@@ -38,9 +38,6 @@ func (d *Direct) IsLocal() bool { return true }
 // Seen implements [ingest.Journal]. No other gateway stores anything.
 func (d *Direct) Seen(metadata.PartitionID) ingest.Seen { return ingest.Seen{} }
 
-// IsOwn implements [Journal]. There is no other gateway.
-func (d *Direct) IsOwn(metadata.PartitionID, int64) bool { return true }
-
 // Status implements [Journal]. No record ever waits for a leader.
 func (d *Direct) Status() Status { return Status{} }
 

@@ -144,19 +144,6 @@ func (f *Forwarder) route(id metadata.PartitionID) *route {
 	return f.addRoute(id)
 }
 
-// IsOwn reports whether this gateway is currently using a producer ID for its batches in a partition.
-func (f *Forwarder) IsOwn(id metadata.PartitionID, producerID int64) bool {
-	f.mu.RLock()
-	r := f.routes[id]
-	f.mu.RUnlock()
-	if r == nil {
-		return false
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.q.numberer.next.ID == producerID
-}
-
 // Seen implements [ingest.Journal]. If the local replica is behind or absent, this gateway's last record tells more.
 func (f *Forwarder) Seen(id metadata.PartitionID) ingest.Seen {
 	seen := ingest.Seen{At: time.Now()}

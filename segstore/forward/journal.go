@@ -14,7 +14,6 @@ type Journal interface {
 	ingest.Journal
 	Deliver(batches []*replica.Append)
 	CheckAvailable(id metadata.PartitionID, acks metadata.Acks) error
-	IsOwn(id metadata.PartitionID, producerID int64) bool
 	Status() Status
 	Run(ctx context.Context) error
 }

@@ -25,7 +25,7 @@ type siteInterest struct {
 	join func(lane string)
 }
 
-func (*siteInterest) IsWanted(_, _ string) bool         { return false }
+func (*siteInterest) IsWanted(string) bool              { return false }
 func (*siteInterest) Hold(string)                       {}
 func (*siteInterest) Release(string)                    {}
 func (i *siteInterest) OnCommit(join func(lane string)) { i.join = join }

@@ -39,7 +39,7 @@ const (
 // held, and must not block.
 type Interest interface {
 	// IsWanted reports whether a subscriber is waiting for the records of an MQTT topic.
-	IsWanted(stream, topic string) bool
+	IsWanted(topic string) bool
 	// Hold announces that a retained message is being delayed, so that a newer one on another gateway does not
 	// overtake it. Release is called when its commit starts.
 	Hold(topic string)
@@ -67,7 +67,6 @@ type sharing struct {
 // pendingTopics lists the topics of a batch that a new subscription has to wait for: those of delayed records and
 // of retained messages.
 type pendingTopics struct {
-	stream string
 	topics []string
 	done   chan struct{} // closed when the batch has its result
 }
@@ -124,7 +123,7 @@ func (c *collector) waitLimit(from *Sender, p *partition) time.Time {
 		return time.Time{}
 	case p.config.CommitWindow != metadata.WindowAuto, p.config.Lane == metadata.AlarmLane:
 		return time.Time{}
-	case c.acc.cfg.Interest.IsWanted(p.id.Stream, from.Topic):
+	case c.acc.cfg.Interest.IsWanted(from.Topic):
 		// This is checked under c.mu, so a subscription that begins right now either counts here, or finds the
 		// record when it calls Flush.
 		return time.Time{}
@@ -164,7 +163,7 @@ func (c *collector) endSharing() {
 // addTopic lets Flush find a batch by the topic of one of its records. c.mu must be held.
 func (c *collector) addTopic(b *pendingBatch, topic string) {
 	if b.topics == nil {
-		b.topics = &pendingTopics{stream: b.partition.id.Stream, done: make(chan struct{})}
+		b.topics = &pendingTopics{done: make(chan struct{})}
 		c.sharing.pending = append(c.sharing.pending, b.topics)
 	}
 	if len(b.topics.topics) < maxTopics {
@@ -191,9 +190,9 @@ func (c *collector) removeTopics(s *sentBatch) {
 	s.topics = nil
 }
 
-func (p *pendingTopics) matches(match func(stream, topic string) bool) bool {
+func (p *pendingTopics) matches(match func(topic string) bool) bool {
 	for _, topic := range p.topics {
-		if match(p.stream, topic) {
+		if match(topic) {
 			return true
 		}
 	}
@@ -211,7 +210,7 @@ func (a *Accumulator) Hurry() {
 // Flush commits the records that a new subscription must not overtake: those that match, and are either retained
 // messages or being delayed. Only the Budget still delays them. Flush does not block, and returns channels that are
 // closed when the records have their results. match is called with a lock held.
-func (a *Accumulator) Flush(match func(stream, topic string) bool) (done []<-chan struct{}) {
+func (a *Accumulator) Flush(match func(topic string) bool) (done []<-chan struct{}) {
 	a.forEachCollector(func(c *collector) {
 		before := len(done)
 		for _, p := range c.sharing.pending {

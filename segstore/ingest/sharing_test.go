@@ -58,11 +58,11 @@ type fakeInterest struct {
 	join            func(lane string) // announces another gateway's commit
 }
 
-func (*fakeInterest) IsWanted(_, topic string) bool { return topic == "wanted" }
-func (i *fakeInterest) Hold(string)                 { i.held.Add(1) }
-func (i *fakeInterest) Release(string)              { i.held.Add(-1) }
-func (i *fakeInterest) AnnounceCommit(string)       { i.announced.Add(1) }
-func (i *fakeInterest) OnCommit(join func(string))  { i.join = join }
+func (*fakeInterest) IsWanted(topic string) bool   { return topic == "wanted" }
+func (i *fakeInterest) Hold(string)                { i.held.Add(1) }
+func (i *fakeInterest) Release(string)             { i.held.Add(-1) }
+func (i *fakeInterest) AnnounceCommit(string)      { i.announced.Add(1) }
+func (i *fakeInterest) OnCommit(join func(string)) { i.join = join }
 
 func newCard(t *testing.T, gateways int) *card {
 	alarms, bulk := stream("alarms", 1, metadata.WindowAuto), stream("bulk", 1, metadata.WindowAuto)
@@ -183,8 +183,8 @@ func TestWaitLeavesRoomForTheCommit(t *testing.T) {
 }
 
 func TestWhatEndsTheWait(t *testing.T) {
-	onTopic := func(want string) func(_, topic string) bool {
-		return func(_, topic string) bool { return topic == want }
+	onTopic := func(want string) func(topic string) bool {
+		return func(topic string) bool { return topic == want }
 	}
 	const never = 900 * time.Millisecond
 	for name, test := range map[string]struct {
@@ -259,7 +259,7 @@ func TestRetainedMessagesAreHeldWhileTheyWait(t *testing.T) {
 func TestFlushWaitsForRetainedMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCard(t, 3)
-		all := func(_, _ string) bool { return true }
+		all := func(string) bool { return true }
 		check := func(what, stream string, want time.Duration) {
 			c.afterOthers()
 			waited := c.send(stream, Sender{Client: "a", Topic: "wanted"}, retained)

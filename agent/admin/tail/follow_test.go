@@ -53,8 +53,8 @@ func newStore(t *testing.T) *segstore.Store {
 // waitingRecord is a record on the topic "a" that waits for a shared commit.
 type waitingRecord struct{ isFlushed bool }
 
-func (r *waitingRecord) Flush(match func(stream, topic string) bool) []<-chan struct{} {
-	r.isFlushed = r.isFlushed || match("mqtt", "a")
+func (r *waitingRecord) Flush(match func(topic string) bool) []<-chan struct{} {
+	r.isFlushed = r.isFlushed || match("a")
 	return nil
 }
 
@@ -74,7 +74,7 @@ func TestTailLetsRecordsWait(t *testing.T) {
 			if earlier.isFlushed != want {
 				t.Errorf("a tail of the stream %q has flushed an earlier record: %t, want %t", stream, earlier.isFlushed, want)
 			}
-			if s.Interest.IsWanted("mqtt", "a") {
+			if s.Interest.IsWanted("a") {
 				t.Errorf("records can't wait during a tail of the stream %q", stream)
 			}
 		})

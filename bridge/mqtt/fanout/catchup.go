@@ -34,13 +34,17 @@ func (f *Fanout) attach(pr *partitionReader) {
 	if pr.refs == 0 {
 		return // the reader has left the partition
 	}
+	if pr.isNewcomer {
+		p.mailbox.signal() // it may have space now
+	}
 	if pr.waiting || pr.tail.Load() != nil {
 		return // already queued or attached
 	}
 	behind := p.live.next.Load() - pr.next
 	pr.returning = pr.returning && behind > f.limits.joinRecords
 	if behind <= 0 {
-		p.live.addMember(pr)
+		pr.tail.Store(p.live)
+		p.live.joinLive(pr)
 		return
 	}
 	pr.waiting = true

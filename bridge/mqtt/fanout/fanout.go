@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/VictoriaMetrics/metrics"
@@ -89,6 +90,7 @@ type Delivery struct {
 	Exact    bool     // a matching filter is the topic itself, without wildcards
 	IDs      []uint32 // identifiers of the matching subscriptions
 	Share    *Share   // set for a shared subscription, in which case its Done or Return must be called
+	Pending  *Pending // set for a live message, which has no partition and offset yet
 }
 
 // add adds a matching subscription to the delivery.
@@ -124,8 +126,10 @@ type Config struct {
 	// off prevents a device from acting on a stale command that was sent at QoS 0.
 	QueueQoS0 bool
 
-	// IsOwn reports whether a batch with the given producer ID came from this gateway. If it is nil, all did.
-	IsOwn func(p metadata.PartitionID, producerID int64) bool
+	// HasPeers is set if [Fanout.Receive] gets messages from other gateways.
+	HasPeers bool
+	// IsAvailable reports whether a partition can store records. If it is nil, all can.
+	IsAvailable func(metadata.PartitionID) bool
 
 	// Seconds returns the time on the site clock, which all gateways share. It defaults to the system clock.
 	Seconds func() int64
@@ -138,13 +142,15 @@ func MissedCounter(set *metrics.Set) *metrics.Counter {
 
 // Fanout delivers the committed records of all partitions to subscribers.
 type Fanout struct {
-	c          Config
-	limits     tailLimits
-	searches   searches
-	superseded supersededSet
-	finds      chan struct{} // semaphore that limits concurrent calls of Find
-	limiter    *loglimit.Logger
-	abandoned  chan struct{} // closed by StopWaiting
+	c         Config
+	limits    tailLimits
+	searches  searches
+	finds     chan struct{} // semaphore that limits concurrent calls of Find
+	limiter   *loglimit.Logger
+	abandoned chan struct{} // closed by StopWaiting
+
+	arrivals     arrivals
+	pendingCount atomic.Int32 // see maxPending
 
 	extendMu sync.Mutex             // held by Extend; acquired before mu
 	routable []metadata.PartitionID // as of the last Extend; written with both extendMu and mu held
@@ -177,6 +183,7 @@ func New(c Config) *Fanout {
 	}
 	return &Fanout{c: c, limits: defaultTailLimits, partitions: map[metadata.PartitionID]*partition{}, limiter: loglimit.New(c.Logger), resumed: map[*Reader]struct{}{},
 		shares: map[string]*Share{}, finds: make(chan struct{}, maxConcurrentFinds), sharesDue: make(chan struct{}, 1), abandoned: make(chan struct{}),
+		arrivals:   arrivals{mailboxes: map[metadata.PartitionID]*mailbox{}, feeds: map[feedID]*arrivedFeed{}},
 		shareLimit: quota.Limit{Resource: "shared subscriptions (about 1,000 per gateway)", Max: maxSharesBytes, Report: c.Report}}
 }
 

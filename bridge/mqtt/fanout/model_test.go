@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -20,15 +21,19 @@ import (
 	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
+	"cistern/segstore/replica"
 )
 
-// The model performs random operations on publishers, logs and subscribers. Each subscriber must receive
-// every record that matches its subscriptions exactly once, in order per partition. The exceptions are at QoS 0:
-// it must not receive late records, and is not owed those that were published before it subscribed.
+// The model performs random operations on the publishers of several gateways, their relays, logs and subscribers. Each
+// subscriber must receive every stored message that was published while it had a matching subscription, once, and in order
+// per publisher. Its last retained message on each topic must be the retained value. The exceptions are at QoS 0, where it must not
+// receive late records, and for retained messages that have crossed.
 const (
 	modelPartitions  = 2
+	modelOrigins     = 3
 	modelSubscribers = 4
-	modelSteps       = 120
+	modelSteps       = 160
 )
 
 var (
@@ -40,57 +45,66 @@ var (
 type published struct {
 	number, partition int
 	offset            int64 // -1 before it is committed
-	readBefore        int64 // the live tail's position when it was published
 	topic             string
 	qos               byte
 	retain            bool
-	remote            bool // published on another gateway
-	gone              bool // deleted, lost, or never stored
+	client            string // it stays at one gateway
+	gone              bool   // deleted, lost, or never stored
 	at                time.Time
 	late              bool // an outage has delayed its record
 }
 
 type model struct {
-	t           *testing.T
-	rng         *rand.Rand
-	f           *Fanout
-	logs        []*testLog
-	all         []*published
-	uncommitted [modelPartitions][]*published // not committed yet
-	sessions    []*modelSession
-	memory      *budget
+	t        *testing.T
+	rng      *rand.Rand
+	f        *Fanout
+	index    *testIndex
+	logs     []*testLog
+	origins  []*testOrigin // the first one is the subscribers' gateway
+	all      []*published
+	sessions []*modelSession
+	memory   *budget
+	began    time.Time
+
 	hasOutages  bool // commits are rare, and time passes in between
+	isTraced    bool
+	hasFailures bool // records and connections are lost
 }
 
 // modelSession is a client with a queue of random size. It may be offline.
 type modelSession struct {
 	m      *model
+	id     int
 	reader *Reader // nil while the client is offline
 
 	saved          map[metadata.PartitionID]int64 // positions when the client disconnected
-	subs           []packet.Subscription          // its subscriptions at that time
-	connectedAt    [modelPartitions]int64         // high watermarks when the client last connected
-	connectedAfter int                            // number of messages that had been published by then
+	ahead          []uint64
+	subs           []packet.Subscription // its subscriptions at that time
+	connectedAfter int                   // number of messages that had been published when it last connected
 
-	mu                sync.Mutex
-	wanted            map[string]*modelFilter
-	capacity          int                    // number of messages that it can accept
-	hasRejected       bool                   // it has rejected a message
-	got               map[int]int            // delivery count by message number, excluding retained deliveries
-	gotSinceReconnect map[int]int            // the same, since the client reconnected
-	subscribed        int                    // subscriptions made or removed since the client reconnected
-	last              map[string]int         // number of the last message + 1, by topic, QoS and origin
-	flagged           []*published           // deliveries with the retain flag
-	offsets           [modelPartitions]int64 // offsets of the last QoS 1 deliveries
+	mu          sync.Mutex
+	wanted      map[string]*modelFilter
+	capacity    int                   // number of messages that it can accept
+	hasRejected bool                  // it has rejected a message
+	got         map[int]int           // delivery count by message number, excluding retained deliveries
+	mayRepeat   map[int]bool          // by message number
+	last        map[string]int        // number of the last message + 1; see checkOrder
+	state       map[string]*published // the last retained message on each topic, on this connection
 }
 
-// modelFilter is a subscription. In each partition, it starts somewhere between the offsets earliest and
-// latest.
+// modelFilter is a subscription.
 type modelFilter struct {
-	options          packet.Options
-	lowestQoS        byte // including the subscriptions that it has replaced
-	earliest, latest [modelPartitions]int64
-	after            int // number of messages that were published before it
+	options   packet.Options
+	lowestQoS byte                   // including the subscriptions that it has replaced
+	earliest  [modelPartitions]int64 // it gets no records below these offsets
+	after     int                    // number of messages that were published before it
+}
+
+// timestamp increases with each message, although little time passes in the model.
+func (p published) timestamp() int64 { return p.at.UnixMilli() + int64(p.number) }
+
+func (p published) String() string {
+	return fmt.Sprintf("message %d on %s from %s (QoS %d, retain %t, offset %d, gone %t, late %t)", p.number, p.topic, p.client, p.qos, p.retain, p.offset, p.gone, p.late)
 }
 
 func partitionOf(i int) metadata.PartitionID {
@@ -116,68 +130,68 @@ func (s *modelSession) Deliver(msg *record.Message, delivery Delivery) bool {
 	s.capacity--
 	n, _ := strconv.Atoi(string(msg.Payload))
 	p := s.m.all[n]
+	s.m.tracef("client %d gets message %d (live %t, retained %t)", s.id, n, delivery.Pending != nil, delivery.Retained)
+	if p.retain {
+		s.state[p.topic] = p
+	}
 	if delivery.Retained {
-		for _, newer := range s.flagged {
-			if newer.number > n && newer.topic == p.topic && !newer.gone {
-				s.m.t.Errorf("retained message %+v came after %+v", *p, *newer)
-			}
-		}
-		s.flagged = append(s.flagged, p)
 		return true
 	}
-	if s.m.isStale(p) && delivery.QoS == 0 && msg.Partition.Stream != "" {
+	isLive := delivery.Pending != nil
+	if isLive && p.qos == 2 {
+		s.m.t.Errorf("%+v was delivered ahead of its record", *p)
+	}
+	if s.m.isStale(p) && delivery.QoS == 0 && !isLive {
 		s.m.t.Errorf("%+v was delivered at QoS 0 from a late record", *p)
 	}
-	if p.qos == 0 && p.retain && s.gotSinceReconnect[n] > 0 && s.gotSinceReconnect[n] <= s.subscribed { // a new subscription may receive it again
-		s.gotSinceReconnect[n]++
-		return true
-	}
-	if p.qos == 0 && s.gotSinceReconnect[n] > 0 && s.m.isOvertaken(p) {
-		return true
+	if !s.isDue(p, func(f *modelFilter) bool { return isLive || p.offset >= f.earliest[p.partition] }) {
+		s.m.t.Errorf("%+v was delivered without a subscription", *p)
 	}
 	s.got[n]++
-	s.gotSinceReconnect[n]++
-	if s.gotSinceReconnect[n] > 1 || (p.qos > 0 && s.got[n] > 1) {
-		s.m.t.Errorf("%+v was delivered %d times, %d since the client reconnected", *p, s.got[n], s.gotSinceReconnect[n])
-	}
-	if p.retain {
-		s.flagged = append(s.flagged, p)
-	}
-	s.checkOrder(p)
-	if !s.isDue(p, func(f *modelFilter) int64 { return f.earliest[p.partition] }) {
-		s.m.t.Errorf("%+v was delivered without a subscription", *p)
+	switch {
+	case s.mayRepeat[n]:
+	case p.retain && (s.m.mayHaveCrossed(p) || p.number < s.connectedAfter):
+	case s.got[n] > 1:
+		s.m.t.Errorf("%+v was delivered %d times", *p, s.got[n])
+	case p.retain && s.isDue(p, func(f *modelFilter) bool { return p.number < f.after }): // it is the value for a new subscription
+	default:
+		s.checkOrder(p)
 	}
 	return true
 }
 
-// isOvertaken reports whether another gateway's retained message precedes p in the log, but was not read before p was
-// published. A subscriber that got p early then needs it again.
-func (m *model) isOvertaken(p *published) bool {
+// mayHaveCrossed reports whether a retained message may have been stored after one that subscribers got later.
+func (m *model) mayHaveCrossed(p *published) bool {
+	if p.offset >= 0 && (m.hasOutages || m.hasFailures) {
+		return true
+	}
 	return slices.ContainsFunc(m.all, func(other *published) bool {
-		isCrossing := other.remote && other.retain && other.topic == p.topic
-		return isCrossing && p.readBefore <= other.offset && other.offset < p.offset
+		isRival := other.retain && other.topic == p.topic && other.client != p.client
+		return isRival && 0 <= other.offset && other.offset < p.offset
 	})
 }
 
+// checkOrder checks the order of a publisher's messages on a topic and, from the subscription onward, in a partition. A stall
+// lets those at QoS 0 go ahead.
 func (s *modelSession) checkOrder(p *published) {
-	if order := fmt.Sprint(p.topic, p.qos, p.remote); s.last[order] >= p.number+1 {
-		s.m.t.Errorf("%+v came after message %d", *p, s.last[order]-1)
-	} else {
-		s.last[order] = p.number + 1
+	mayGoAhead := s.m.hasOutages && p.qos == 0
+	orders := []string{fmt.Sprint(p.client, p.topic, mayGoAhead)}
+	isInAnyOrder := mayGoAhead || p.gone || (s.m.hasOutages && p.number < s.connectedAfter)
+	if !isInAnyOrder && s.isDue(p, func(f *modelFilter) bool { return p.number >= f.after }) {
+		orders = append(orders, fmt.Sprint(p.client, p.partition))
 	}
-	if p.qos > 0 {
-		if p.offset < s.offsets[p.partition] {
-			s.m.t.Errorf("%+v came after offset %d", *p, s.offsets[p.partition])
+	for _, order := range orders {
+		if s.last[order] > p.number {
+			s.m.t.Errorf("%+v came after message %d", *p, s.last[order]-1)
 		}
-		s.offsets[p.partition] = p.offset
+		s.last[order] = p.number + 1
 	}
 }
 
-// isDue reports whether a subscription matches a message. from returns the first offset of the
-// subscription.
-func (s *modelSession) isDue(p *published, from func(*modelFilter) int64) bool {
+// isDue reports whether a subscription for which counts returns true matches a message.
+func (s *modelSession) isDue(p *published, counts func(*modelFilter) bool) bool {
 	for filter, f := range s.wanted {
-		if packet.Match(filter, p.topic) && (p.offset < 0 || p.offset >= from(f)) {
+		if packet.Match(filter, p.topic) && counts(f) {
 			return true
 		}
 	}
@@ -187,99 +201,87 @@ func (s *modelSession) isDue(p *published, from func(*modelFilter) int64) bool {
 // isStale reports whether a message's record must not be delivered at QoS 0.
 func (m *model) isStale(p *published) bool { return p.late && !p.retain && !m.f.c.QueueQoS0 }
 
-// isOwed reports whether the client must have received a message by the end of the run.
+// isOwed reports whether the client must have received a stored message by the end of the run.
 func (s *modelSession) isOwed(p *published) bool {
-	// A retained message may be left out only for a newer one.
-	isReplaced := slices.ContainsFunc(s.m.all[p.number+1:], func(x *published) bool { return x.topic == p.topic && s.got[x.number] > 0 })
-	for filter, f := range s.wanted {
-		predates := p.qos == 0 && !p.remote && p.number < max(f.after, s.connectedAfter) && !s.m.f.c.QueueQoS0
-		switch {
-		case !packet.Match(filter, p.topic) || p.offset < f.latest[p.partition]:
-		case predates && (!p.retain || isReplaced):
-		case p.late && p.remote && s.hasLaterState(p) && !s.m.f.c.QueueQoS0:
-		case s.m.isStale(p) && min(p.qos, f.lowestQoS) == 0:
-		default:
-			return true
-		}
+	isReplaced := slices.ContainsFunc(s.m.all, func(x *published) bool { return x.topic == p.topic && !x.at.Before(p.at) && x != p })
+	if s.m.hasOutages && p.qos == 0 && isReplaced { // a stall may let the newer one go ahead
+		return false
 	}
-	return false
-}
-
-// hasLaterState reports whether the client has received a retained message on p's topic whose record did not precede p's.
-func (s *modelSession) hasLaterState(p *published) bool {
-	return p.qos == 0 && slices.ContainsFunc(s.m.all, func(x *published) bool {
-		isLater := x.offset < 0 || x.offset > p.offset
-		return x.topic == p.topic && x.retain && isLater && s.got[x.number] > 0
+	return s.isDue(p, func(f *modelFilter) bool {
+		wasOffline := p.number < s.connectedAfter && !s.m.f.c.QueueQoS0
+		isQoS0 := min(p.qos, f.lowestQoS) == 0
+		return p.number >= f.after && !(isQoS0 && (wasOffline || s.m.isStale(p)))
 	})
 }
 
+// tracef logs a step if a single seed is run.
+func (m *model) tracef(format string, args ...any) {
+	if m.isTraced {
+		m.t.Logf("%s: %s", time.Since(m.began), fmt.Sprintf(format, args...))
+	}
+}
+
+// change calls f while no subscriber reads the messages.
+func (m *model) change(f func()) {
+	for _, s := range m.sessions {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+	}
+	f()
+}
+
 func (m *model) publish() {
-	p := &published{number: len(m.all), offset: -1, at: time.Now(), topic: modelTopics[m.rng.IntN(len(modelTopics))],
-		qos: byte(m.rng.IntN(2)), retain: m.rng.IntN(4) == 0, remote: m.rng.IntN(4) == 0}
-	p.gone = p.qos == 0 && m.rng.IntN(10) == 0
+	origin := m.rng.IntN(modelOrigins)
+	p := &published{
+		number: len(m.all), offset: -1, at: time.Now(), topic: modelTopics[m.rng.IntN(len(modelTopics))],
+		qos: []byte{0, 0, 0, 1, 1, 1, 1, 2}[m.rng.IntN(8)], retain: m.rng.IntN(4) == 0, client: fmt.Sprint("device ", origin, m.rng.IntN(2)),
+	}
 	p.partition = int(p.topic[len(p.topic)-1]) % modelPartitions
-	p.readBefore = m.f.Positions()[partitionOf(p.partition)]
-	for _, s := range m.sessions {
-		s.mu.Lock()
-	}
-	m.all = append(m.all, p)
-	for _, s := range m.sessions {
-		s.mu.Unlock()
-	}
-	if p.qos == 0 && !p.remote {
-		m.memory.setFull(m.rng.IntN(20) == 0)
-		m.f.PublishEarly(partitionOf(p.partition), p.topic, p.record(), p.number%7 == 0)
-		m.memory.setFull(false)
-	}
+	p.gone = m.hasFailures && p.qos == 0 && m.rng.IntN(10) == 0
+	m.change(func() { m.all = append(m.all, p) })
+	isFull := m.rng.IntN(30) == 0
+	m.tracef("publish %v; memory is full: %t", *p, isFull)
+	m.memory.setFull(isFull)
+	defer m.memory.setFull(false)
+	r := testRecord(p.topic, strconv.Itoa(p.number), p.qos, p.retain)
+	r.Timestamp = p.timestamp()
 	if p.gone {
-		return
+		m.origins[origin].relay.PublishUnstored(partitionOf(p.partition), p.client, p.topic, r, false)
+	} else {
+		m.origins[origin].publish(p.partition, p.client, r)
 	}
-	m.uncommitted[p.partition] = append(m.uncommitted[p.partition], p)
 }
 
-func (p *published) record() *batch.Record {
-	r := &batch.Record{Key: []byte(p.topic), Value: []byte(strconv.Itoa(p.number)), Timestamp: int64(p.number)}
-	if p.qos == 0 {
-		r.Headers = append(r.Headers, batch.RecordHeader{Key: "mqtt.qos", Value: []byte("0")})
-	}
-	if p.retain {
-		r.Headers = append(r.Headers, batch.RecordHeader{Key: "mqtt.retain", Value: []byte("1")})
-	}
-	return r
-}
-
-// header returns the header of the message's batch. This gateway's producer ID is 0.
-func (p *published) header() batch.Rewrite {
-	h := batch.Rewrite{Late: p.late}
-	if p.remote {
-		h.Producer.ID = 1
-	}
-	return h
-}
-
-func isOwn(_ metadata.PartitionID, producerID int64) bool { return producerID == 0 }
-
-func (m *model) commit(partition int) {
-	next := m.logs[partition].HighWatermark()
-	for _, s := range m.sessions {
-		s.mu.Lock()
-	}
-	for i, p := range m.uncommitted[partition] {
-		p.offset = next + int64(i)
-		p.late = time.Since(p.at) >= 10*time.Second
-	}
-	for _, s := range m.sessions {
-		s.mu.Unlock()
-	}
-	var records []*batch.Record
-	for i, p := range m.uncommitted[partition] {
-		records = append(records, p.record())
-		if rest := m.uncommitted[partition][i+1:]; len(rest) == 0 || rest[0].header() != p.header() {
-			m.logs[partition].commitWith(p.header(), records...)
-			records = nil
+// commit stores some of an origin's records. The origin learns of that later.
+func (m *model) commit(o *testOrigin, partition, n int) {
+	fails := m.hasFailures && m.rng.IntN(8) == 0
+	for _, r := range o.take(partition, n) {
+		number, _ := strconv.Atoi(string(r.Value))
+		p := m.all[number]
+		m.tracef("commit message %d; fails: %t", number, fails)
+		if fails {
+			m.change(func() { p.gone = true })
+			o.addResult(partition, -1, ingest.ErrUnavailable)
+			continue
 		}
+		m.change(func() {
+			p.offset = m.logs[partition].HighWatermark()
+			p.late = time.Since(p.at) >= replica.LateAfter
+		})
+		m.logs[partition].commitWith(batch.Rewrite{Late: p.late}, r)
+		o.addResult(partition, p.offset+1, nil)
 	}
-	m.uncommitted[partition] = nil
+}
+
+// commitAll stores all records, and lets all messages arrive.
+func (m *model) commitAll() {
+	for _, o := range m.origins {
+		for partition := range m.logs {
+			m.commit(o, partition, math.MaxInt)
+		}
+		o.report()
+		o.transmit(math.MaxInt)
+	}
 }
 
 // lose deletes the oldest records, or damages a batch.
@@ -309,6 +311,10 @@ func (m *model) lose(partition int) {
 func (s *modelSession) subscribe() {
 	filter := modelFilters[s.m.rng.IntN(len(modelFilters))]
 	options := packet.Options(s.m.rng.IntN(2) | s.m.rng.IntN(3)<<4)
+	if s.m.f.Partitions() == 0 {
+		time.Sleep(time.Nanosecond) // as in join
+	}
+	s.m.tracef("client %d subscribes to %s with options %#x", s.id, filter, options)
 	s.mu.Lock()
 	old := s.wanted[filter]
 	f := &modelFilter{options: options, lowestQoS: options.QoS(), earliest: s.m.ends(), after: len(s.m.all)}
@@ -318,25 +324,9 @@ func (s *modelSession) subscribe() {
 		f.lowestQoS = min(f.lowestQoS, old.lowestQoS)
 	}
 	s.wanted[filter] = f
-	s.subscribed++
 	s.mu.Unlock()
 	if err := s.reader.Subscribe(packet.Subscription{Filter: filter, Options: options}, modelPartitionIDs); err != nil {
 		s.m.t.Error(err)
-	}
-	f.latest = s.m.ends()
-	if old != nil {
-		f.latest = old.latest
-		s.forgetMissed(f)
-	}
-}
-
-// forgetMissed adjusts a QoS 0 subscription, which does not receive the messages published while the client
-// was offline.
-func (s *modelSession) forgetMissed(f *modelFilter) {
-	for i, end := range s.connectedAt {
-		if f.options.QoS() == 0 && !s.m.f.c.QueueQoS0 {
-			f.latest[i] = max(f.latest[i], end)
-		}
 	}
 }
 
@@ -344,23 +334,16 @@ var modelPartitionIDs = []metadata.PartitionID{partitionOf(0), partitionOf(1)}
 
 func (s *modelSession) unsubscribe() {
 	for filter := range s.wanted {
+		s.m.tracef("client %d unsubscribes from %s", s.id, filter)
 		if !s.reader.Unsubscribe(filter) {
 			s.m.t.Errorf("%s was not subscribed", filter)
 		}
 		s.mu.Lock()
 		delete(s.wanted, filter)
-		s.subscribed++
-		for n := range s.gotSinceReconnect { // another subscription may receive it again after the commit
-			if p := s.m.all[n]; p.qos == 0 && p.offset < 0 {
-				if !p.retain { // Deliver allows for that
-					delete(s.gotSinceReconnect, n)
-				}
-				clear(s.last)
-			}
+		for n := range s.got { // a later subscription may get the records of the live ones
+			s.mayRepeat[n] = s.mayRepeat[n] || packet.Match(filter, s.m.all[n].topic)
 		}
-		s.flagged = slices.DeleteFunc(s.flagged, func(p *published) bool { // it may receive an older retained message first
-			return p.qos == 0 && p.offset < 0 && !s.isDue(p, nil)
-		})
+		maps.DeleteFunc(s.state, func(topic string, _ *published) bool { return packet.Match(filter, topic) })
 		s.mu.Unlock()
 		return
 	}
@@ -378,10 +361,18 @@ func (s *modelSession) setCapacity(n int) {
 }
 
 func (s *modelSession) leave() {
+	s.m.tracef("client %d leaves", s.id)
 	s.mu.Lock()
 	s.capacity = 0
 	s.mu.Unlock()
-	s.subs, s.saved = s.reader.Subscriptions(), s.reader.Positions()
+	ahead := s.reader.Ahead()
+	for _, p := range s.m.all { // a session does not save again what it has only restored
+		sum := record.Sum(record.ContentSum(p.topic, []byte(strconv.Itoa(p.number))), p.timestamp())
+		if slices.Contains(s.ahead, sum) && !slices.Contains(ahead, sum) {
+			s.mayRepeat[p.number] = true
+		}
+	}
+	s.ahead, s.subs, s.saved = ahead, s.reader.Subscriptions(), s.reader.Positions()
 	s.reader.Leave()
 	s.reader = nil
 	for _, f := range s.wanted { // all subscriptions resume from the same positions
@@ -394,10 +385,13 @@ func (s *modelSession) leave() {
 }
 
 func (s *modelSession) join() {
+	s.m.tracef("client %d joins", s.id)
+	time.Sleep(time.Nanosecond) // a real clock tells what was published before
 	s.mu.Lock()
-	s.gotSinceReconnect, s.subscribed, s.last, s.flagged, s.hasRejected = map[int]int{}, 0, map[string]int{}, nil, false
+	s.state, s.hasRejected = map[string]*published{}, false
 	s.mu.Unlock()
 	s.reader = s.m.f.Join(s, "", s.saved)
+	s.reader.RestoreAhead(s.ahead)
 	for _, sub := range s.subs {
 		if err := s.reader.Restore(sub, modelPartitionIDs); err != nil {
 			s.m.t.Error(err)
@@ -405,30 +399,34 @@ func (s *modelSession) join() {
 	}
 	s.reader.Restored()
 	s.setCapacity(s.m.rng.IntN(8))
-	s.connectedAt = s.m.ends()
 	s.connectedAfter = len(s.m.all)
-	for _, f := range s.wanted {
-		s.forgetMissed(f)
-	}
 }
 
 func (m *model) step() {
 	s, partition := m.sessions[m.rng.IntN(len(m.sessions))], m.rng.IntN(modelPartitions)
+	o := m.origins[m.rng.IntN(modelOrigins)]
 	switch n := m.rng.IntN(100); {
-	case n < 40:
+	case n < 30:
 		m.publish()
-	case n < 55 && m.hasOutages:
+	case n < 42:
+		o.transmit(1 + m.rng.IntN(6))
+	case n < 47:
+		o.report()
+	case n < 54 && m.hasOutages:
 		time.Sleep(time.Duration(m.rng.IntN(1500)) * time.Millisecond)
 	case n < 60:
-		m.commit(partition)
-	case n < 62:
+		m.commit(o, partition, 1+m.rng.IntN(6))
+	case n < 61 && m.hasFailures:
 		m.lose(partition)
-	case n < 65:
+	case n < 63 && m.hasFailures && o != m.origins[0]:
+		m.tracef("gateway %d is disconnected", o.id)
+		o.disconnect()
+	case n < 65 && m.hasOutages:
 		l := m.logs[partition]
 		l.change(func() { l.down = !l.down })
 	case n < 67 && m.hasOutages:
 		time.Sleep(time.Duration(m.rng.IntN(1+m.rng.IntN(15_000))) * time.Millisecond)
-	case n < 70:
+	case n < 68 && !m.hasOutages && time.Since(m.began) < stallTime/2:
 		time.Sleep(time.Duration(m.rng.IntN(300)) * time.Millisecond)
 	case n < 75:
 		synctest.Wait()
@@ -447,10 +445,10 @@ func (m *model) step() {
 
 // finish waits until all messages have been delivered, and checks the result.
 func (m *model) finish() {
-	for i, l := range m.logs {
+	for _, l := range m.logs {
 		l.change(func() { l.down = false })
-		m.commit(i)
 	}
+	m.commitAll()
 	for _, s := range m.sessions {
 		if s.reader == nil {
 			s.join()
@@ -460,19 +458,20 @@ func (m *model) finish() {
 	synctest.Sleep(time.Minute)
 	for i, s := range m.sessions {
 		for _, p := range m.all {
-			if p.qos == 0 && p.offset < s.connectedAt[p.partition] && !m.f.c.QueueQoS0 { // not queued while the client was offline
-				continue
-			}
 			if !p.gone && s.got[p.number] == 0 && s.isOwed(p) {
 				m.t.Errorf("client %d with filters %v did not receive %+v", i, slices.Collect(maps.Keys(s.wanted)), *p)
 			}
 		}
+		s.checkState()
+	}
+	m.checkLive()
+	for _, s := range m.sessions {
 		s.leave()
 	}
 	m.f.Wait()
 	type summary struct {
-		Used, Queue, Partitions, CatchUps, Resumed int
-		TreeIsEmpty                                bool
+		Used, Queue, Partitions, CatchUps, Resumed, Pending int
+		TreeIsEmpty                                         bool
 	}
 	gotSummary := summary{
 		m.memory.used,
@@ -480,11 +479,44 @@ func (m *model) finish() {
 		len(m.f.partitions),
 		m.f.catchUps,
 		len(m.f.resumed),
+		int(m.f.pendingCount.Load()),
 		m.f.tree.root.isEmpty(),
 	}
 	wantSummary := summary{Used: 0, Queue: 0, Partitions: 0, CatchUps: 0, Resumed: 0, TreeIsEmpty: true}
 	if diff := cmp.Diff(wantSummary, gotSummary); diff != "" {
 		m.t.Errorf("after the last client has left (-want +got):\n%s", diff)
+	}
+}
+
+// checkState checks that the client's last retained message on each topic is the retained value.
+func (s *modelSession) checkState() {
+	for topic, last := range s.state {
+		value := s.m.index.Get(topic)
+		if value == nil || string(value.Payload) == strconv.Itoa(last.number) {
+			continue
+		}
+		number, _ := strconv.Atoi(string(value.Payload))
+		// Neither a deleted record nor one from before the subscription has to replace what the client has.
+		if p := s.m.all[number]; !p.gone && s.isOwed(p) {
+			s.m.t.Errorf("the last retained message is %+v, but the value is %+v", *last, *p)
+		}
+	}
+}
+
+// checkLive checks that, whatever has happened, a message reaches its subscribers without a commit.
+func (m *model) checkLive() {
+	for _, o := range m.origins {
+		number := len(m.all)
+		p := &published{number: number, offset: -1, at: time.Now(), topic: "a/x", partition: 'x' % modelPartitions, qos: 1, client: fmt.Sprint("last ", number)}
+		m.change(func() { m.all = append(m.all, p) })
+		o.publish(p.partition, p.client, testRecord(p.topic, strconv.Itoa(number), 1, false))
+		o.transmit(math.MaxInt)
+		synctest.Wait()
+		for i, s := range m.sessions {
+			if s.isDue(p, func(*modelFilter) bool { return true }) && s.got[number] == 0 {
+				m.t.Errorf("client %d did not receive %+v live", i, *p)
+			}
+		}
 	}
 }
 
@@ -495,18 +527,22 @@ func runModel(t *testing.T, seed uint64) {
 				t.Logf("seed %d", seed)
 			}
 		}()
-		m := &model{t: t, rng: rand.New(rand.NewPCG(seed, 1)), memory: &budget{}, hasOutages: seed%4 >= 2}
+		m := &model{t: t, rng: rand.New(rand.NewPCG(seed, 1)), index: newTestIndex(), memory: &budget{}, began: time.Now(), hasOutages: seed%4 >= 2, hasFailures: seed%8 >= 4}
+		m.isTraced = os.Getenv("CISTERN_SEED") != ""
 		for range modelPartitions {
 			m.logs = append(m.logs, newTestLog())
 		}
 		m.f = New(Config{
 			Logs:     func(p metadata.PartitionID) (Log, error) { return m.logs[p.Partition], nil },
-			Retained: newTestIndex(), Memory: m.memory, Missed: new(metrics.Counter), Logger: slog.New(slog.DiscardHandler),
-			QueueQoS0: seed%2 == 0, IsOwn: isOwn,
+			Retained: m.index, Memory: m.memory, Missed: new(metrics.Counter), Logger: slog.New(slog.DiscardHandler),
+			QueueQoS0: seed%2 == 0, HasPeers: true, Interest: newTestInterest(),
 		})
+		for id := range uint64(modelOrigins) {
+			m.origins = append(m.origins, newTestOrigin(m.f, id))
+		}
 		m.f.limits = tailLimits{readBytes: 1 << m.rng.IntN(12), catchUps: 1 + m.rng.IntN(2), turnReads: 1 + m.rng.IntN(5), joinRecords: int64(m.rng.IntN(30))}
-		for range modelSubscribers {
-			s := &modelSession{m: m, wanted: map[string]*modelFilter{}, got: map[int]int{}}
+		for id := range modelSubscribers {
+			s := &modelSession{m: m, id: id, wanted: map[string]*modelFilter{}, got: map[int]int{}, mayRepeat: map[int]bool{}, last: map[string]int{}}
 			m.sessions = append(m.sessions, s)
 			s.join()
 		}
@@ -517,8 +553,8 @@ func runModel(t *testing.T, seed uint64) {
 	})
 }
 
-// Across many random runs, each subscriber receives every record that matches its subscriptions exactly once,
-// in order per partition. Set the CISTERN_SEED environment variable to run a single seed.
+// Across many random runs, each subscriber receives its messages once and in order, and ends up with the
+// retained values. Set the CISTERN_SEED environment variable to run a single seed.
 func TestModel(t *testing.T) {
 	if seed, err := strconv.ParseUint(os.Getenv("CISTERN_SEED"), 10, 64); err == nil {
 		runModel(t, seed)
@@ -529,6 +565,6 @@ func TestModel(t *testing.T) {
 		runs = 400
 	}
 	for seed := range runs {
-		runModel(t, seed)
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { runModel(t, seed) })
 	}
 }

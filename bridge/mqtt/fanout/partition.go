@@ -10,13 +10,13 @@ import (
 
 // partition is the state of a partition that has readers. Its tails are the goroutines that read the log.
 type partition struct {
-	id       metadata.PartitionID
-	log      Log
-	readers  int // number of readers
-	live     *tail
-	early    earlyMessages
-	unstored unstoredQueue
-	done     chan struct{} // closed when the last reader has left
+	id      metadata.PartitionID
+	log     Log
+	readers int // number of readers
+	live    *tail
+	mailbox *mailbox
+	pending pendingList
+	done    chan struct{} // closed when the last reader has left
 
 	behind    []*partitionReader // readers waiting for a catch-up tail, longest-waiting first
 	queued    bool               // in Fanout.queue
@@ -43,13 +43,14 @@ func (f *Fanout) open(id metadata.PartitionID, log Log) *partition {
 	if p := f.partitions[id]; p != nil {
 		return p
 	}
-	p := &partition{id: id, log: log, done: make(chan struct{}), early: earlyMessages{added: make(chan struct{}, 1), memory: f.c.Memory}}
+	p := &partition{id: id, log: log, done: make(chan struct{}), mailbox: f.arrivals.open(id), pending: newPendingList(f, id)}
 	next := log.HighWatermark()
 	if f.c.Retained != nil {
 		next = min(next, max(f.c.Retained.From(id), log.StartOffset()))
 	}
 	p.live = &tail{f: f, p: p}
 	p.live.next.Store(next)
+	p.pending.read.forgotten = recentRecord{offset: next - 1, readAt: time.Now()}
 	f.partitions[id] = p
 	f.running.Go(p.live.runLive)
 	return p
@@ -59,7 +60,7 @@ func (f *Fanout) open(id metadata.PartitionID, log Log) *partition {
 func (f *Fanout) close(p *partition) {
 	delete(f.partitions, p.id)
 	close(p.done)
-	p.early.clear()
+	f.arrivals.close(p.id)
 	for _, t := range []*time.Timer{p.gathering, p.backoff} {
 		if t != nil {
 			t.Stop()

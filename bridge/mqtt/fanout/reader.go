@@ -25,6 +25,7 @@ type Reader struct {
 	refreshed map[metadata.PartitionID]bool // partitions already refreshed for the current request; see refresh
 
 	searching atomic.Bool // see searches
+	ahead     aheadSums
 
 	// Guarded by Fanout.mu.
 	saved         map[metadata.PartitionID]int64 // positions of a resumed session; nil after Restored
@@ -63,8 +64,7 @@ func (s *subscription) topicFilter() string {
 // scope is a partition that a subscription reads. Only records at or after the offset from match.
 type scope struct {
 	*partitionReader
-	from       int64
-	firstEarly uint64 // early messages with lower numbers were published before the subscription
+	from int64
 }
 
 // partitionReader is a Reader's position in one partition.
@@ -83,7 +83,7 @@ type partitionReader struct {
 	returning     bool  // the client has reconnected and has not caught up yet
 	reconnectedAt int64 // offset at which QoS 0 deliveries start if the client was offline; otherwise 0
 	offer         int32 // index in tail.offers
-	earlyState
+	livePosition
 }
 
 // Estimated sizes in memory, in bytes.
@@ -303,7 +303,7 @@ func (r *Reader) partitionReader(id metadata.PartitionID, log Log, next int64) *
 func (r *Reader) insert(sub *subscription) {
 	old := r.find(sub.Filter)
 	for i := range sub.scopes {
-		r.begin(&sub.scopes[i], old, r.saved == nil)
+		sub.begin(&sub.scopes[i], old, r.saved == nil)
 	}
 	if r.saved != nil {
 		sub.since = fromStart
@@ -311,7 +311,10 @@ func (r *Reader) insert(sub *subscription) {
 	sub.extend(false) // a stream may have been added since prepare
 	r.f.startPolling(sub)
 	r.f.tree.insert(sub)
-	r.f.c.Interest.Add(sub.Filter)
+	r.f.c.Interest.AddLive(sub.Filter)
+	if r.isShare() { // see deliverLive
+		r.f.c.Interest.Add(sub.Filter)
+	}
 	r.subscriptions = append(r.subscriptions, sub)
 	r.shapes.add(sub.Filter, 1)
 	if old != nil {
@@ -323,22 +326,22 @@ func (r *Reader) insert(sub *subscription) {
 
 // begin starts delivery from one partition to a subscription. If isNew is set, it receives only messages from
 // now on. old is the subscription that it replaces, or nil. Fanout.mu must be held.
-func (r *Reader) begin(s *scope, old *subscription, isNew bool) {
-	s.detach()
-	oldScope := old.in(s.partition)
+func (s *subscription) begin(at *scope, old *subscription, isNew bool) {
+	at.detach()
+	oldScope := old.in(at.partition)
 	switch {
 	case oldScope != nil:
-		s.from = oldScope.from
-	case isNew && !old.waitsFor(s.partition.id):
-		s.from = max(s.from, s.partition.live.next.Load())
-	case s.from < s.next:
-		s.rewind()
+		at.from = oldScope.from
+	case isNew && !old.waitsFor(at.partition.id):
+		at.from = max(at.from, at.partition.live.next.Load())
+	case at.from < at.next:
+		at.rewind()
 	}
-	s.beginEarly(oldScope, isNew || r.saved != nil)
-	if s.refs == 1 { // no other subscription needs the earlier records
-		s.next = max(s.next, s.from)
+	at.beginLive(s.Filter, isNew && !old.waitsFor(at.partition.id))
+	if at.refs == 1 { // no other subscription needs the earlier records
+		at.next = max(at.next, at.from)
 	}
-	r.f.attach(s.partitionReader)
+	s.reader.f.attach(at.partitionReader)
 }
 
 // in returns the scope of a subscription in a partition, or nil if it has none. s may be nil.
@@ -371,12 +374,6 @@ func (r *Reader) Unsubscribe(filter string) bool {
 	if sub == nil {
 		return false
 	}
-	for _, s := range sub.scopes {
-		if s.early { // list what the subscription has received early, or another one would repeat it from the log
-			s.stopEarly(s.partition.early.end())
-			s.partition.live.addNewcomer(s.partitionReader)
-		}
-	}
 	r.remove(sub)
 	return true
 }
@@ -388,7 +385,10 @@ func (r *Reader) remove(sub *subscription) {
 		sub.share.leave(sub)
 	} else {
 		r.f.tree.remove(sub)
-		r.f.c.Interest.Remove(sub.Filter)
+		r.f.c.Interest.RemoveLive(sub.Filter)
+		if r.isShare() {
+			r.f.c.Interest.Remove(sub.Filter)
+		}
 	}
 	r.memory.Release(subscriptionSize(sub.Filter))
 	r.shapes.add(sub.Filter, -1)
@@ -407,7 +407,6 @@ func (r *Reader) remove(sub *subscription) {
 
 // leave removes the reader from a partition. Fanout.mu must be held.
 func (r *Reader) leave(pr *partitionReader) {
-	pr.early = false
 	pr.detach()
 	r.partitions = slices.DeleteFunc(r.partitions, func(other *partitionReader) bool { return other == pr })
 	p := pr.partition
@@ -548,7 +547,7 @@ func (pr *partitionReader) detach() {
 	}
 	if t := pr.tail.Load(); t != nil {
 		pr.next = pr.position()
-		pr.stopEarly(t.p.early.end())
+		pr.leaveLive()
 		pr.tail.Store(nil)
 	}
 }

@@ -1,12 +1,12 @@
 package fanout
 
 import (
+	"maps"
 	"slices"
 	"sort"
 	"sync"
 	"time"
 
-	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
@@ -59,22 +59,37 @@ func (s *subscription) awaitIndex() {
 type selection struct {
 	below   map[metadata.PartitionID]int64 // include messages below these offsets
 	others  bool                           // include all messages from other partitions
-	renewed map[string]bool                // exclude messages on these topics
+	ahead   []uint64                       // include these messages too, since the reader skips their records; see aheadSums
+	pending map[string]pendingRetained     // by topic; these replace the messages in the index
+}
+
+// get returns the selected message of a topic, or nil. x is set if it has no record yet.
+func (s *selection) get(index Retained, topic string) (m *record.Message, x *Pending) {
+	if newer, ok := s.pending[topic]; ok {
+		if len(newer.message.Payload) == 0 { // it deletes the value
+			return nil, nil
+		}
+		return newer.message, newer.Pending
+	}
+	if m := index.Get(topic); m != nil && s.has(m) {
+		return m, nil
+	}
+	return nil, nil
 }
 
 func (s *selection) has(m *record.Message) bool {
-	included := s.others
-	if next, ok := s.below[m.Partition]; ok {
-		included = m.Offset < next
+	next, ok := s.below[m.Partition]
+	if !ok {
+		return s.others
 	}
-	return included && !s.renewed[m.Topic]
+	return m.Offset < next || (next > 0 && slices.Contains(s.ahead, m.Sum()))
 }
 
 // selectRetained selects the retained messages of the partition only, or of all partitions if only is nil. It
 // omits partitions that are unavailable, not verified or not fully indexed yet; deliverLate is called for those
 // later. The caller must have called Reader.hold and must hold Fanout.mu.
 func (s *subscription) selectRetained(only *partition) *selection {
-	c := &selection{below: map[metadata.PartitionID]int64{}, others: only == nil, renewed: map[string]bool{}}
+	c := &selection{below: map[metadata.PartitionID]int64{}, others: only == nil, ahead: s.reader.ahead.list()}
 	for _, a := range s.unavailable {
 		c.below[a.id] = 0
 	}
@@ -92,7 +107,7 @@ func (s *subscription) selectRetained(only *partition) *selection {
 			p.waiters = append(p.waiters, offsetWaiter{sub: s, offset: next})
 		default:
 			c.below[p.id] = next
-			at.repeatRetained(s.Filter, c.renewed)
+			at.selectPending(s.Filter, c)
 		}
 	}
 	return c
@@ -121,25 +136,6 @@ func (s *subscription) deliverLate(p *partition) {
 	c := s.selectRetained(p)
 	r.f.mu.Unlock()
 	s.deliverRetained(c)
-}
-
-// repeatRetained arranges for retained messages that the reader received early to be delivered again from the
-// log. They are newer than the messages in the index, so their topics are added to renewed. Fanout.mu must be
-// held.
-func (pr *partitionReader) repeatRetained(filter string, renewed map[string]bool) {
-	e := &pr.partition.early
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	for i := range e.entries {
-		x := &e.entries[i]
-		if x.kind != entryOffered || !x.message.Retain || !packet.Match(filter, x.message.Topic) {
-			continue
-		}
-		if at := pr.findDelivered(x.sum); at >= 0 {
-			pr.delivered[at].redeliver = true
-			renewed[x.message.Topic] = true
-		}
-	}
 }
 
 // Resume resumes delivery to a subscriber that rejected a message and now has capacity again. It never
@@ -191,8 +187,8 @@ func (f *Fanout) nextResumed() *Reader {
 func (r *Reader) deliverRetained() {
 	accepted := false
 	for x, ok := r.nextRetained(); ok; x, ok = r.nextRetained() {
-		if m := r.f.c.Retained.Get(x.topics[0]); m != nil && x.selection.has(m) {
-			delivery := Delivery{QoS: min(m.QoS, x.sub.Options.QoS()), Retain: true, Retained: true, Exact: x.sub.Filter == m.Topic}
+		if m, pending := x.selection.get(r.f.c.Retained, x.topics[0]); m != nil {
+			delivery := Delivery{QoS: min(m.QoS, x.sub.Options.QoS()), Retain: true, Retained: true, Exact: x.sub.Filter == m.Topic, Pending: pending}
 			if x.sub.ID != 0 {
 				delivery.IDs = []uint32{x.sub.ID}
 			}
@@ -291,8 +287,10 @@ func (s *searches) next(done bool) (x retainedTopics, ok bool) {
 // lookUp fetches the next page of topics.
 func (r *retainedTopics) lookUp() {
 	all := r.sub.reader.f.c.Retained.Match(r.sub.Filter)
-	if r.after != "" || len(all) > maxTopics {
+	if r.after != "" || len(all) > maxTopics || len(r.selection.pending) > 0 {
+		all = slices.AppendSeq(all, maps.Keys(r.selection.pending))
 		slices.Sort(all)
+		all = slices.Compact(all)
 		all = all[sort.Search(len(all), func(i int) bool { return all[i] > r.after }):]
 	}
 	r.topics = slices.Clone(all[:min(len(all), maxTopics)])

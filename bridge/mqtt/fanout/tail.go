@@ -3,6 +3,7 @@ package fanout
 import (
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -13,6 +14,7 @@ import (
 	"cistern/gossip/base/retry"
 	"cistern/segstore/batch"
 	"cistern/segstore/logreader"
+	"cistern/segstore/replica"
 )
 
 // Bounds of the backoff between attempts to read a log after an error.
@@ -29,17 +31,19 @@ type tail struct {
 
 	hasRoute bool // some route names the partition's stream
 
-	// The batch that is being read; see noteBatch.
-	isLate bool // an outage has delayed it
-	isOwn  bool // it was published on this gateway
+	isLate bool // an outage has delayed the batch that is being read
 
 	// Used only by catch-up tails; see catchup.go.
 	members     []*partitionReader
 	reads       int
 	wasRejected bool // see skipToMembers
 
-	// Used only by the live tail; see early.go.
-	newcomers []newcomer
+	// Used only by the live tail; see feed.go and ahead.go.
+	readAt      time.Time // when it last read records
+	isStalled   bool      // see stallTime
+	spareEvents []event
+	newcomers   []*partitionReader // others add to it with the write lock on Fanout.mu
+	replaying   int                // how many of them replay is still serving
 
 	matched []*subscription
 	offers  []offer                 // offers of the current record
@@ -50,7 +54,6 @@ type tail struct {
 type offer struct {
 	*partitionReader
 	delivery Delivery
-	isRepeat bool // the reader has received the message early; see earlyDelivery.redeliver
 }
 
 // logReaders is a pool of readers with their buffers, so that an idle tail holds none.
@@ -60,32 +63,43 @@ var logReaders = sync.Pool{New: func() any { return new(logreader.Reader) }}
 func (t *tail) runLive() {
 	moved, unwatch := t.p.log.Watch()
 	defer unwatch()
-	defer t.dropUnstored()
+	defer t.dropLive()
 	backoff := retry.Backoff{Min: minBackoff, Max: maxBackoff}
+	var sweep, again <-chan time.Time
 	for !t.p.isClosed() {
-		t.offerEarly()
-		unstoredDue := t.offerUnstored()
-		if t.next.Load() >= t.p.log.HighWatermark() {
-			t.offerOverdue()
-			select {
-			case <-unstoredDue:
-			case <-moved:
-			case <-t.p.early.added:
-			case <-t.p.done:
-			}
-			continue
+		t.offerLive()
+		if sweep == nil && t.p.pending.isBusy() {
+			sweep = time.After(sweepInterval)
 		}
-		if err := t.readNext(); err == nil {
-			backoff.Reset()
-			t.wakeWaiters()
-			continue
+		next := moved
+		if again == nil && t.next.Load() < t.p.log.HighWatermark() {
+			next = ready
+			if err := t.readNext(); err != nil {
+				again = time.After(backoff.Next())
+			} else {
+				backoff.Reset()
+				t.wakeWaiters()
+			}
 		}
 		select {
-		case <-time.After(backoff.Next()):
+		case <-next:
+		case <-again:
+			again = nil
+		case <-sweep:
+			sweep = nil
+			t.sweep()
+		case <-t.p.mailbox.wake:
 		case <-t.p.done:
 		}
 	}
 }
+
+// ready is a channel that never blocks.
+var ready = func() <-chan struct{} {
+	c := make(chan struct{})
+	close(c)
+	return c
+}()
 
 // readNext reads the next batches and offers their records. After an error, the caller must retry the same
 // records.
@@ -97,14 +111,22 @@ func (t *tail) readNext() error {
 	reader.Next = t.next.Load()
 	reader.MaxBytes = t.f.limits.readBytes
 	reader.Select = t.noteBatch
+	isLive := t == t.p.live
+	end := int64(math.MaxInt64)
+	if !isLive { // only the live tail knows which readers have received a record's message already
+		end = t.p.live.next.Load()
+	}
 	for r, gap := range reader.Step() {
 		if gap != nil {
 			t.skip(gap)
-		} else if !t.offerInOrder(r) {
+		} else if r.Offset >= end || !t.offerInOrder(r) {
 			break
 		}
 	}
-	t.advance(reader.Next)
+	t.advance(min(reader.Next, end))
+	if isLive {
+		t.advanceLive()
+	}
 	t.flush()
 	if reader.Err != nil {
 		t.f.warnUnavailable(t.p.id, fmt.Errorf("offset %d: %w", reader.Next, reader.Err))
@@ -114,26 +136,22 @@ func (t *tail) readNext() error {
 
 // noteBatch is called before the records of each batch are offered. It selects every batch.
 func (t *tail) noteBatch(b *logreader.Batch) bool {
-	c := &t.f.c
-	t.isLate = !c.QueueQoS0 && b.IsLate(t.p.log)
-	t.isOwn = c.IsOwn == nil || c.IsOwn(t.p.id, b.Producer.ID)
+	t.isLate = !t.f.c.QueueQoS0 && b.IsLate(t.p.log)
+	t.readAt = time.Now()
+	t.isStalled = false
 	return true
 }
 
-// offerInOrder offers a record, between the messages that bypass the log. It returns false if the tail has no
+// offerInOrder offers a record, after the live messages that have arrived. It returns false if the tail has no
 // members left.
 func (t *tail) offerInOrder(r *batch.Record) bool {
 	if t == t.p.live {
-		t.offerUnstored()
+		t.offerLive()
 	}
 	if r.Offset >= t.next.Load() { // skipToMembers may have moved ahead of the read
 		t.offerRecord(r)
 	}
-	if t == t.p.live {
-		t.offerEarly()
-		return true
-	}
-	return !t.wasRejected || t.skipToMembers()
+	return t == t.p.live || !t.wasRejected || t.skipToMembers()
 }
 
 func (t *tail) advance(next int64) {
@@ -179,69 +197,69 @@ func (t *tail) offerRecord(r *batch.Record) {
 	}
 	defer t.next.Store(r.Offset + 1)
 	topic := record.UnsafeString(record.TopicBytes(r))
-	t.matched = t.f.tree.match(t.matched[:0], topic)
-	observe := t == t.p.live && t.f.c.Retained != nil && r.IsRetained()
-	if len(t.matched) == 0 && !observe {
+	if t != t.p.live {
+		t.deliverRecord(r, topic, nil)
 		return
 	}
-	if !isForSubscribers(r, topic, t.hasRoute) {
+	list := &t.p.pending
+	var x *Pending
+	if t.f.c.HasPeers || list.isBusy() {
+		x = t.resolve(r, topic)
+	}
+	t.deliverRecord(r, topic, x)
+	if x != nil {
+		list.remove(x)
+	}
+}
+
+// deliverRecord delivers a record to the members that need it. x is its live message, or nil.
+func (t *tail) deliverRecord(r *batch.Record, topic string, x *Pending) {
+	t.matched = t.f.tree.match(t.matched[:0], topic)
+	isState := t == t.p.live && r.IsRetained()
+	if (len(t.matched) == 0 && !isState) || !isForSubscribers(r, topic, t.hasRoute) {
+		return
+	}
+	t.matched = slices.DeleteFunc(t.matched, func(sub *subscription) bool { return !t.needs(sub, r, x) })
+	if len(t.matched) == 0 && !isState {
 		return
 	}
 	m := record.FromRecord(t.p.id, r, strings.Clone(topic))
-	if observe {
-		t.f.c.Retained.Observe(m)
-	}
-	qos0 := record.IsQoS0(r)
-	var sum uint64
-	var early earlyMatch
-	if qos0 {
-		sum = checksum(r.Value, topic, r.Timestamp)
-	}
-	isOwn := qos0 && t.isOwn && record.BridgeOf(r) == "" // messages from a bridge are never delivered early
-	if qos0 && t == t.p.live {
-		early = t.p.early.markRead(sum, isOwn)
-	}
-	for _, sub := range t.matched {
-		t.addMatch(sub, m, early)
-	}
-	if m.Retain && !t.isOwn {
-		t.repeatOvertaken(m)
-	}
-	if isOwn {
-		t.dropOvertaken(m, sum, early)
-	}
-	if qos0 {
-		t.dropDelivered(m, sum, early)
-		if t.f.superseded.has(sum) {
-			t.clearOffers()
+	if isState {
+		t.p.pending.noteRetainedRecord(m.Topic, x)
+		if t.f.c.Retained != nil {
+			t.f.c.Retained.Observe(m)
 		}
 	}
-	if t.isLate {
+	for _, sub := range t.matched {
+		s := sub.in(t.p)
+		if wasOffline := m.Offset < s.reconnectedAt; !wasOffline || min(m.QoS, sub.Options.QoS()) > 0 { // see Config.QueueQoS0
+			t.addOffer(s.partitionReader, sub, m)
+		}
+	}
+	// A live message knows its age better than a gateway that has just resumed from a freeze.
+	if t.isLate && (x == nil || time.Since(x.sentAt) >= replica.LateAfter) {
 		t.dropLate(m)
 	}
 	for i := range t.offers {
 		t.deliver(&t.offers[i], m)
 	}
 	t.clearOffers()
-	if qos0 && t == t.p.live {
-		t.startEarly()
-	}
 }
 
-// addMatch adds a matching subscription to the offers if it belongs to a member that needs the record.
-func (t *tail) addMatch(sub *subscription, m *record.Message, early earlyMatch) {
+// needs reports whether a matching subscription belongs to a member that needs a record. x is its live message, or nil.
+func (t *tail) needs(sub *subscription, r *batch.Record, x *Pending) bool {
 	s := sub.in(t.p)
-	if s == nil || s.tail.Load() != t || m.Offset < max(s.next, s.from, sub.starts[t.p.id]) {
-		return
+	if s == nil || r.Offset < max(s.from, sub.starts[t.p.id]) {
+		return false
 	}
-	if m.Offset < s.reconnectedAt && min(m.QoS, sub.Options.QoS()) == 0 { // see Config.QueueQoS0
-		return
+	isMember := s.tail.Load() == t
+	if x == nil || !s.has(x) {
+		return isMember && r.Offset >= s.next
 	}
-	// The message is older than the subscription. A retained one is needed anyway, since it was not in the index yet.
-	if early.isListed && early.number < s.firstEarly && !m.Retain {
-		return
+	if !isMember {
+		s.noteAhead(r.Offset, record.Sum(x.content, r.Timestamp))
 	}
-	t.addOffer(s.partitionReader, sub, m)
+	return false
 }
 
 // dropLate cancels the offers at QoS 0 of a message that an outage has delayed. A retained message is exempt, since
@@ -257,7 +275,10 @@ func (t *tail) dropLate(m *record.Message) {
 			missed = true
 		}
 	}
-	if missed {
+	switch list := &t.p.pending; {
+	case t == t.p.live && m.QoS == 0 && list.evicted > 0:
+		list.evicted--
+	case missed:
 		t.f.c.Missed.Inc()
 	}
 }
@@ -283,12 +304,17 @@ func (t *tail) addOffer(pr *partitionReader, sub *subscription, m *record.Messag
 // deliver offers a message to one reader. If the reader rejects it, the reader keeps its position and leaves
 // the tail.
 func (t *tail) deliver(o *offer, m *record.Message) {
-	if o.partitionReader == nil { // see dropDelivered
+	if o.partitionReader == nil { // see dropLate
+		return
+	}
+	if o.reader.ahead.take(m) {
 		return
 	}
 	if !o.reader.s.Deliver(m, o.delivery) {
 		o.next = m.Offset
-		o.stopEarly(t.p.early.end())
+		if t == t.p.live {
+			o.leaveLive()
+		}
 		o.tail.Store(nil)
 		t.wasRejected = true
 		return

@@ -231,7 +231,7 @@ func (f *Fanout) pollUnavailable() {
 			if isFound {
 				s := sub.join(a.id, logs[a.id], start.from)
 				s.reconnectedAt = max(s.reconnectedAt, start.reconnectedAt)
-				sub.reader.begin(s, nil, false)
+				sub.begin(s, nil, false)
 				if sub.wantsRetained && !a.isNewer {
 					sub.deliverWhenVerified(s.partition)
 				}

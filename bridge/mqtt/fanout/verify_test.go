@@ -10,6 +10,7 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 
@@ -33,21 +34,20 @@ func (l *cutOffLog) VerifiedUntil() time.Time {
 func TestRetainedMessageWaitsForVerification(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &cutOffLog{testLog: newTestLog()}
-		o := &outage{t: t, site: &fakeSite{logs: []*testLog{log.testLog}}}
+		o := &liveSite{t: t, site: &fakeSite{logs: []*testLog{log.testLog}}}
 		o.f = New(Config{
 			Logs:     func(metadata.PartitionID) (Log, error) { return log, nil },
-			Retained: newTestIndex(), IsOwn: isOwn, Memory: &budget{}, Missed: &metrics.Counter{}, Logger: slog.New(slog.DiscardHandler),
+			Retained: newTestIndex(), Interest: newTestInterest(), Memory: &budget{}, Missed: &metrics.Counter{}, Logger: slog.New(slog.DiscardHandler),
 		})
-		o.commitRemote(false, "old retained")
+		o.commitUnannounced(false, "old retained")
 
 		b, r := o.subscribe("lamp", packet.Options(1))
 		time.Sleep(time.Minute)
 		o.want(b, "while the gateway is cut off")
-		o.publish("live")
-		time.Sleep(maxHold + overdueInterval)
+		o.publish(newTestOrigin(o.f, record.LocalOrigin), "live")
 		o.want(b, "after a local client has published", "live")
 
-		o.commitRemote(true, "new retained")
+		o.commitUnannounced(true, "new retained")
 		o.want(b, "while it catches up", "new retained")
 		log.isInTouch.Store(true)
 		time.Sleep(2 * verifyInterval)

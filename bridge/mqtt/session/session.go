@@ -39,6 +39,11 @@ type State struct {
 	// Positions point past them.
 	Unacked []Delivery
 
+	// The client has received these messages live, and their records are not below Positions. It has acknowledged those in
+	// Ahead, which is a list of record.Sum.
+	Ahead       []uint64
+	UnackedLive []LiveDelivery
+
 	// Received are the client's stored QoS 2 messages for which no PUBREL has arrived.
 	Received []Received
 
@@ -55,6 +60,12 @@ type State struct {
 
 	// Unsaved means that the subscriptions are not on disk yet. Only Open sets it.
 	Unsaved bool
+}
+
+// LiveDelivery is an unacknowledged QoS 1 delivery of a message that had no offset yet.
+type LiveDelivery struct {
+	PacketID uint16
+	Sum      uint64 // see record.Sum
 }
 
 // Received is a QoS 2 message that has been stored.

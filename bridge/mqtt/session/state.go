@@ -18,6 +18,8 @@ type storedState struct {
 	Positions     []storedOffsets      `msgpack:"p,omitempty"`
 	Starts        []storedStart        `msgpack:"f,omitempty"`
 	Unacked       []storedDelivery     `msgpack:"u,omitempty"`
+	Ahead         []uint64             `msgpack:"a,omitempty"`
+	UnackedLive   []storedLiveDelivery `msgpack:"l,omitempty"`
 	Received      []storedReceived     `msgpack:"r,omitempty"`
 	Number        uint32               `msgpack:"n,omitempty"`
 	Published     []storedOffsets      `msgpack:"q,omitempty"`
@@ -54,6 +56,12 @@ type storedDelivery struct {
 	Offset    int64    `msgpack:"offset"`
 }
 
+type storedLiveDelivery struct {
+	_msgpack struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
+	PacketID uint16   `msgpack:"packet_id"`
+	Sum      uint64   `msgpack:"sum"`
+}
+
 // storedOffsets holds offsets in the partitions of one stream.
 type storedOffsets struct {
 	_msgpack struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
@@ -88,6 +96,10 @@ func encodeState(s *State) []byte {
 		o.Unacked = append(o.Unacked, storedDelivery{PacketID: d.PacketID, QoS: d.QoS, Retain: d.Retain, Received: d.Received,
 			Stream: d.Partition.Stream, Partition: d.Partition.Partition, Offset: d.Offset})
 	}
+	o.Ahead = s.Ahead
+	for _, d := range s.UnackedLive {
+		o.UnackedLive = append(o.UnackedLive, storedLiveDelivery{PacketID: d.PacketID, Sum: d.Sum})
+	}
 	for _, r := range s.Received {
 		o.Received = append(o.Received, storedReceived{PacketID: r.PacketID, Content: r.Content})
 	}
@@ -110,6 +122,10 @@ func decodeState(b []byte) *State {
 	}
 	for _, start := range o.Starts {
 		s.Starts[start.Filter] = loadOffsets(start.Offsets)
+	}
+	s.Ahead = o.Ahead
+	for _, d := range o.UnackedLive {
+		s.UnackedLive = append(s.UnackedLive, LiveDelivery{PacketID: d.PacketID, Sum: d.Sum})
 	}
 	for _, r := range o.Received {
 		s.Received = append(s.Received, Received{PacketID: r.PacketID, Content: r.Content})
