@@ -63,12 +63,19 @@ func (l *pendingList) removeRetained(x *Pending) {
 // noteRetainedRecord is called when the live tail reads a retained record. x is its live message, or nil.
 func (l *pendingList) noteRetainedRecord(topic string, x *Pending) {
 	number := uint64(current) // it reaches a subscriber after all offers so far
-	if x != nil && len(x.owedTo) == 0 {
+	if x != nil {
 		number = x.number
 	}
-	for _, older := range slices.Clone(l.retained[topic][:l.countBelow(topic, number)]) {
-		if older != x {
-			l.remove(older)
+	overtaken := number
+	if x != nil && len(x.owedTo) > 0 { // so it does for some subscribers
+		overtaken = current
+	}
+	for _, other := range slices.Clone(l.retained[topic][:l.countBelow(topic, overtaken)]) {
+		if other.number > number {
+			l.doubt(other)
+		}
+		if other != x {
+			l.remove(other)
 		}
 	}
 	if d, ok := l.doubts[topic]; ok && d.number <= number {

@@ -78,18 +78,20 @@ type modelSession struct {
 	reader *Reader // nil while the client is offline
 
 	saved          map[metadata.PartitionID]int64 // positions when the client disconnected
+	starts         map[string]map[metadata.PartitionID]int64
 	ahead          []uint64
 	subs           []packet.Subscription // its subscriptions at that time
 	connectedAfter int                   // number of messages that had been published when it last connected
 
-	mu          sync.Mutex
-	wanted      map[string]*modelFilter
-	capacity    int                   // number of messages that it can accept
-	hasRejected bool                  // it has rejected a message
-	got         map[int]int           // delivery count by message number, excluding retained deliveries
-	mayRepeat   map[int]bool          // by message number
-	last        map[string]int        // number of the last message + 1; see checkOrder
-	state       map[string]*published // the last retained message on each topic, on this connection
+	mu              sync.Mutex
+	wanted          map[string]*modelFilter
+	capacity        int                   // number of messages that it can accept
+	subscribedAfter int                   // like connectedAfter, for its last SUBSCRIBE too
+	hasRejected     bool                  // it has rejected a message
+	got             map[int]int           // delivery count by message number, excluding retained deliveries
+	mayRepeat       map[int]bool          // by message number
+	last            map[order]int         // number of the last message + 1; see checkOrder
+	state           map[string]*published // the last retained message on each topic, on this connection
 }
 
 // modelFilter is a subscription.
@@ -150,10 +152,10 @@ func (s *modelSession) Deliver(msg *record.Message, delivery Delivery) bool {
 	s.got[n]++
 	switch {
 	case s.mayRepeat[n]:
-	case p.retain && (s.m.mayHaveCrossed(p) || p.number < s.connectedAfter):
+	case p.retain && s.m.mayHaveCrossed(p):
+	case p.retain && p.number < s.subscribedAfter: // it may be the value for a new subscription or connection
 	case s.got[n] > 1:
 		s.m.t.Errorf("%+v was delivered %d times", *p, s.got[n])
-	case p.retain && s.isDue(p, func(f *modelFilter) bool { return p.number < f.after }): // it is the value for a new subscription
 	default:
 		s.checkOrder(p)
 	}
@@ -171,14 +173,24 @@ func (m *model) mayHaveCrossed(p *published) bool {
 	})
 }
 
+// order identifies messages that must stay in order.
+type order struct {
+	client, topic string
+	partition     int
+	mayGoAhead    bool
+}
+
 // checkOrder checks the order of a publisher's messages on a topic and, from the subscription onward, in a partition. A stall
 // lets those at QoS 0 go ahead.
 func (s *modelSession) checkOrder(p *published) {
 	mayGoAhead := s.m.hasOutages && p.qos == 0
-	orders := []string{fmt.Sprint(p.client, p.topic, mayGoAhead)}
+	if mayGoAhead && s.m.hasFailures { // a subscriber that is behind at a failure gets the message from the log, even if it is overtaken
+		return
+	}
+	orders := []order{{client: p.client, topic: p.topic, mayGoAhead: mayGoAhead}}
 	isInAnyOrder := mayGoAhead || p.gone || (s.m.hasOutages && p.number < s.connectedAfter)
 	if !isInAnyOrder && s.isDue(p, func(f *modelFilter) bool { return p.number >= f.after }) {
-		orders = append(orders, fmt.Sprint(p.client, p.partition))
+		orders = append(orders, order{client: p.client, partition: p.partition})
 	}
 	for _, order := range orders {
 		if s.last[order] > p.number {
@@ -324,6 +336,7 @@ func (s *modelSession) subscribe() {
 		f.lowestQoS = min(f.lowestQoS, old.lowestQoS)
 	}
 	s.wanted[filter] = f
+	s.subscribedAfter = len(s.m.all)
 	s.mu.Unlock()
 	if err := s.reader.Subscribe(packet.Subscription{Filter: filter, Options: options}, modelPartitionIDs); err != nil {
 		s.m.t.Error(err)
@@ -343,6 +356,7 @@ func (s *modelSession) unsubscribe() {
 		for n := range s.got { // a later subscription may get the records of the live ones
 			s.mayRepeat[n] = s.mayRepeat[n] || packet.Match(filter, s.m.all[n].topic)
 		}
+		clear(s.last)
 		maps.DeleteFunc(s.state, func(topic string, _ *published) bool { return packet.Match(filter, topic) })
 		s.mu.Unlock()
 		return
@@ -373,15 +387,9 @@ func (s *modelSession) leave() {
 		}
 	}
 	s.ahead, s.subs, s.saved = ahead, s.reader.Subscriptions(), s.reader.Positions()
+	s.starts = s.reader.Starts()
 	s.reader.Leave()
 	s.reader = nil
-	for _, f := range s.wanted { // all subscriptions resume from the same positions
-		for i := range f.earliest {
-			if next, ok := s.saved[partitionOf(i)]; ok {
-				f.earliest[i] = min(f.earliest[i], next)
-			}
-		}
-	}
 }
 
 func (s *modelSession) join() {
@@ -389,6 +397,8 @@ func (s *modelSession) join() {
 	time.Sleep(time.Nanosecond) // a real clock tells what was published before
 	s.mu.Lock()
 	s.state, s.hasRejected = map[string]*published{}, false
+	s.subscribedAfter = len(s.m.all)
+	maps.DeleteFunc(s.last, func(o order, _ int) bool { return o.mayGoAhead })
 	s.mu.Unlock()
 	s.reader = s.m.f.Join(s, "", s.saved)
 	s.reader.RestoreAhead(s.ahead)
@@ -397,6 +407,7 @@ func (s *modelSession) join() {
 			s.m.t.Error(err)
 		}
 	}
+	s.reader.RestoreStarts(s.starts)
 	s.reader.Restored()
 	s.setCapacity(s.m.rng.IntN(8))
 	s.connectedAfter = len(s.m.all)
@@ -542,7 +553,7 @@ func runModel(t *testing.T, seed uint64) {
 		}
 		m.f.limits = tailLimits{readBytes: 1 << m.rng.IntN(12), catchUps: 1 + m.rng.IntN(2), turnReads: 1 + m.rng.IntN(5), joinRecords: int64(m.rng.IntN(30))}
 		for id := range modelSubscribers {
-			s := &modelSession{m: m, id: id, wanted: map[string]*modelFilter{}, got: map[int]int{}, mayRepeat: map[int]bool{}, last: map[string]int{}}
+			s := &modelSession{m: m, id: id, wanted: map[string]*modelFilter{}, got: map[int]int{}, mayRepeat: map[int]bool{}, last: map[order]int{}}
 			m.sessions = append(m.sessions, s)
 			s.join()
 		}

@@ -192,6 +192,7 @@ func (r *Reader) deliverRetained() {
 			if x.sub.ID != 0 {
 				delivery.IDs = []uint32{x.sub.ID}
 			}
+			r.ahead.replace(m.Topic)
 			if !r.s.Deliver(m, delivery) {
 				break
 			}

@@ -38,7 +38,7 @@ type tail struct {
 	reads       int
 	wasRejected bool // see skipToMembers
 
-	// Used only by the live tail; see feed.go and ahead.go.
+	// Used only by the live tail; see feed.go and offers.go.
 	readAt      time.Time // when it last read records
 	isStalled   bool      // see stallTime
 	spareEvents []event
