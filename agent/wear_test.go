@@ -78,8 +78,7 @@ func (a *Agent) expectNewerKept(t *testing.T, meter *rawClient, store func(value
 	}, "a newer retained value to replace the one that waits")
 }
 
-// Retained values share commits. A new subscription on any gateway gets the latest one anyway, and keeps later ones
-// from waiting.
+// Retained values share commits. A new subscription on any gateway gets the latest one anyway, and later ones live.
 func TestSharedCommitsOnSite(t *testing.T) {
 	gateways := runTwo(t, func(_ int, c *config.Config) {
 		c.Storage.DailyWriteBudget = 8e9
@@ -98,9 +97,10 @@ func TestSharedCommitsOnSite(t *testing.T) {
 		meter.chatter("tele/power", 1000+n)
 		panel.subscribe("tele/+")
 		panel.wantMessage(t, fmt.Sprintf("tele/power=%d retained", 1000+n))
-		if !g0.interest.IsWanted("tele/power") {
-			t.Error("records can still wait after the SUBACK")
-		}
+		g0.expectSharedCommits(t, func(n int) {
+			meter.chatter("tele/power", n)
+			panel.wantMessage(t, fmt.Sprint("tele/power=", n))
+		})
 		await.NoError(t, panel.leave())
 		g0.awaitWanted(t, "tele/power", false, "the subscription to end")
 	}

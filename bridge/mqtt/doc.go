@@ -40,7 +40,7 @@
 //
 // # Subscribers
 //
-// Subscribers receive committed records; see package fanout. A slow subscriber catches up from disk and does
+// Subscribers receive messages live or from the log; see publish.go and package fanout. A slow subscriber catches up from disk and does
 // not delay publishers. A resumed session receives its unfinished deliveries first. Large messages are shared
 // between subscribers; see large.go. Timeouts are measured from the most recent progress; see
 // conn.updateProgress and package progress.

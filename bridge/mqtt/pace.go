@@ -11,7 +11,7 @@ import (
 )
 
 // On a disk that wears, a record may wait for others to share its commit. This file decides how long it can do so
-// without slowing its publisher down. The Appender considers everybody else, such as the subscribers.
+// without slowing its publisher down. The Appender considers everybody else, such as the bridges.
 
 const (
 	// backToBack is the longest silence after a PUBACK that still counts as the client's reaction to it, not counting
@@ -80,7 +80,11 @@ func (c *conn) awaitEarlierRecords(d *destination, p *packet.Publish) {
 	if c.removePublisher == nil {
 		c.removePublisher = interest.AddPublisher(c.ctx, c.client)
 	}
-	if p.Retain {
+	switch relay := c.s.config.Relay; {
+	case !p.Retain:
+	case relay != nil && relay.HasUncommittedValue(d.topic):
+		interest.Await(c.ctx, []string{d.topic})()
+	default:
 		interest.AwaitHeld(c.ctx, d.topic)
 	}
 }

@@ -78,7 +78,7 @@ func TestQoS0WhileTheDiskFills(t *testing.T) {
 			synctest.Wait()
 		}
 		g.full.Store(true)
-		send("1") // the subscriber is new, so it gets no early delivery yet
+		send("1")
 		g.panel.wantOnly("1 0")
 
 		g.full.Store(false)
@@ -101,7 +101,7 @@ func TestQoS0WhileTheDiskFills(t *testing.T) {
 			g.store.commit(-1)
 		}
 		g.full.Store(true)
-		send("7") // now the subscriber gets it early
+		send("7")
 		g.panel.wantOnly("5 0", "6 0", "7 0")
 		if got := g.count.dropped.Get(); got != 4 {
 			t.Errorf("%d messages were counted as dropped, want 4", got)

@@ -1,4 +1,4 @@
-// Package fanout delivers the committed records of all partitions to MQTT subscribers.
+// Package fanout delivers messages to MQTT subscribers: from the logs of all partitions, and live, ahead of their commit.
 //
 // Each session has a [Reader], which tracks a position in every partition that its subscriptions may match.
 // There is no queue that can overflow: a subscriber that cannot accept a message rejects it, and later
@@ -36,26 +36,32 @@
 //
 // There is no order between partitions. Publishers keep a moving topic in order with [Fanout.AwaitDelivered].
 //
-// # QoS 0
+// # Live messages
 //
-// Subscribers on the publisher's gateway receive a QoS 0 message early, before it is committed; see
-// [Fanout.PublishEarly]. The live tail skips these subscribers when it reads the message's record. A reader
-// that falls behind keeps a list of the messages that it received early, and skips their records. After it
-// catches up, early delivery resumes as soon as the live tail has read all older messages.
+// Package relay passes QoS 0 and 1 messages to [Fanout.Receive] as their records are queued, on any gateway. A partition's
+// live tail offers them at once to its members, and skips these when it reads the records:
 //
-// A new subscriber waits in the same way, but only for maxHold, because the partition may have no leader. It
-// doesn't receive the early messages from before it subscribed or reconnected. A retained one comes from
-// the log, unless a newer message has overtaken it.
+//	Receive ─▶ mailbox.go ─▶ feed.go ──────────▶ offers.go ─────▶ subscribers
+//	                         in each publisher's    │
+//	                         order                  ▼
+//	log ─────────────────────────────────────▶ pending.go ─▶ the subscribers that lack the message
+//
+// A checksum relates a message to its record; see [record.Sum]. Nothing depends on how long a commit takes. The publisher's
+// gateway says which record a message must follow, and when records have their results. Whatever is in doubt comes from
+// the log: a message that is dropped, held up or overtaken by its record, and the later ones until that record is read.
+//
+// A subscriber receives each message once, and in order per publisher. The exceptions take a failure, or two publishers on one topic:
+//
+//   - A partition that commits nothing for stallTime lets QoS 0 messages overtake what they wait for. An overtaken
+//     QoS 0 message on the same topic is dropped.
+//   - A retained message is repeated if that makes a subscriber's last message the retained one; see lastvalue.go.
+//   - A resend is delivered again if its first try was stored too.
+//
+// A message that has no record, for example because the disk is full, reaches only the subscribers that are caught up.
 //
 // A record that an outage has delayed is not delivered at QoS 0, unless it is retained; see
 // [logreader.Batch.IsLate]. That is decided before any subscriber reads the record, so one that is merely slow
 // misses nothing.
-//
-// # Full disk
-//
-// A message that could not be stored also passes through the live tail, at the offset that it would have had;
-// see [Fanout.PublishUnstored]. Only members of the live tail receive it, so no subscriber sees it ahead of
-// an older record.
 //
 // # Shared subscriptions
 //

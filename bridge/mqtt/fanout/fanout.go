@@ -140,7 +140,7 @@ func MissedCounter(set *metrics.Set) *metrics.Counter {
 	return metric.Counter(set, "cistern_mqtt_delivery_missed_total", "Messages that a subscriber missed because they were deleted or lost first, the disk was full, or an outage delayed them at QoS 0.")
 }
 
-// Fanout delivers the committed records of all partitions to subscribers.
+// Fanout delivers the messages of all partitions to subscribers.
 type Fanout struct {
 	c         Config
 	limits    tailLimits

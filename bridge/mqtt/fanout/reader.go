@@ -186,7 +186,7 @@ func (r *Reader) skipMissedQoS0(reconnectedAt func(*partition) int64) {
 
 // Subscribe adds a subscription, or replaces the one with the same filter. partitions lists every partition
 // that may contain matching records. The subscription first receives the retained messages, unless its
-// options exclude them, and then every record committed from now on. Call EndRequest after the last filter of
+// options exclude them, and then every message published from now on. Call EndRequest after the last filter of
 // a SUBSCRIBE packet.
 //
 // It returns [ErrShapes] if the client has too many different wildcard patterns, and [packet.ErrNoMemory] if

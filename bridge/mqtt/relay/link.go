@@ -150,8 +150,10 @@ func (l *link) receive(ctx context.Context, conn net.Conn) {
 	}
 	var live record.Live
 	for live, err = in.read(); err == nil; live, err = in.read() {
+		l.relay.foreign.note(&live)
 		l.relay.deliver(live)
 	}
+	l.relay.foreign.forget(in.origin)
 	if errors.Is(err, errMalformed) {
 		l.relay.limiter.Warn("mqtt: received a malformed live message from a gateway", "gateway", l.gateway, "error", err)
 	}

@@ -53,6 +53,7 @@ type Relay struct {
 	start    time.Time // the zero of the clock in frames
 	limiter  *loglimit.Logger
 	receiver atomic.Pointer[Receiver]
+	foreign  foreignRetained
 
 	mu         sync.Mutex // acquired after partition.mu
 	partitions map[metadata.PartitionID]*partition
@@ -64,6 +65,7 @@ func New(cfg Config) *Relay {
 	return &Relay{
 		cfg: cfg, origin: max(rand.Uint64(), record.LocalOrigin+1), start: time.Now(), limiter: loglimit.New(cfg.Logger),
 		partitions: map[metadata.PartitionID]*partition{}, links: map[string]*link{},
+		foreign: foreignRetained{numbers: map[source]map[uint64]uint64{}},
 	}
 }
 

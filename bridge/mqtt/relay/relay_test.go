@@ -241,6 +241,29 @@ func TestMessagesFollowThoseOfAFailedConnection(t *testing.T) {
 	<-subscriber.disconnected // without waiting for TCP
 }
 
+func TestUncommittedValue(t *testing.T) {
+	_, all := newSite(t, "publisher", "subscriber")
+	publisher, subscriber := all[0], all[1]
+	subscriber.cfg.Interest.AddLive("+")
+	publisher.awaitLink("subscriber")
+	check := func(when string, want bool) {
+		t.Helper()
+		subscriber.next()
+		if got := subscriber.HasUncommittedValue("a"); got != want || subscriber.HasUncommittedValue("b") {
+			t.Errorf("%s: got %t for the topic, want %t, and false for another one", when, got, want)
+		}
+	}
+	publisher.publish("x", "a", true, 1)
+	check("after a message that is not retained", false)
+	p := publisher.Watch(testPartition)
+	p.Queued(ingest.Sender{Topic: "a", IsLive: true}, &batch.Record{Headers: []batch.RecordHeader{{Key: record.HeaderRetain, Value: []byte("1")}}})
+	check("after a retained one", true)
+	p.Completed(1, 1, nil)
+	check("after an earlier commit", true)
+	p.Completed(1, 2, nil)
+	check("after its commit", false)
+}
+
 func TestFrames(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := &record.Message{Topic: "a/b", Client: "c", Payload: []byte("x"), QoS: 1, Retain: true, Time: time.UnixMilli(1798459200123), ClockUnset: true}
