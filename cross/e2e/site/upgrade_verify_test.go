@@ -8,10 +8,13 @@ import (
 	"strings"
 	"testing"
 
+	mqtt "github.com/eclipse/paho.mqtt.golang"
+
 	"cistern/agent/api"
 	"cistern/bridge/downlink"
 	"cistern/cross/internal/rig"
 	"cistern/cross/internal/rig/rigtest"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
 
@@ -19,7 +22,7 @@ import (
 type upgradeSite struct {
 	*Site
 	oldBinary string
-	exchanges int64 // calls of exchangeState so far
+	exchanges int64 // calls of exchangeState and exchangeMessages so far
 	revision  int64 // of the site config
 
 	camera *publisher   // each of its messages becomes a dead letter
@@ -94,6 +97,8 @@ func (s *upgradeSite) runMixed(t *testing.T, f *Fleet, newer, older *Gateway) {
 		f.awaitEachAcked(t)
 		s.exchangeState(t, newer, older)
 		s.exchangeState(t, older, newer)
+		s.exchangeMessages(t, newer, older)
+		s.exchangeMessages(t, older, newer)
 		s.sendDenied(t, newer)
 		s.sendDenied(t, older)
 		s.sendPicture(t, leader)
@@ -147,6 +152,35 @@ func (s *upgradeSite) exchangeState(t *testing.T, from, to *Gateway) {
 	press.Expect(name)
 	commander.Expect(name, downlink.Delivered)
 	press.Disconnect()
+}
+
+// exchangeMessages publishes at one gateway, and expects each message once and in order there and at another. Only one of the
+// versions delivers live across gateways.
+func (s *upgradeSite) exchangeMessages(t *testing.T, from, to *Gateway) {
+	const messages = 20
+	s.exchanges++
+	topic := fmt.Sprint("plant/exchange-", s.exchanges)
+	received := map[*Gateway]chan string{}
+	for _, g := range []*Gateway{from, to} {
+		payloads := make(chan string, 2*messages)
+		received[g] = payloads
+		lamp := s.connect(t, g, "lamp-"+g.Gateway.Name)
+		defer lamp.Disconnect(0)
+		awaitToken(t, lamp.Subscribe(topic, 1, func(_ mqtt.Client, m mqtt.Message) { payloads <- string(m.Payload()) }))
+	}
+	button := s.connect(t, from, "button")
+	defer button.Disconnect(0)
+	for n := range int64(messages) {
+		awaitToken(t, button.Publish(topic, byte(n%3), false, reading(n)))
+	}
+	awaitToken(t, button.Publish(topic, 2, false, reading(messages))) // it comes from the log, after any duplicate
+	for g, payloads := range received {
+		for n := range int64(messages + 1) {
+			if got := await.Value(t, payloads, "message %d at %s", n, g.Gateway.Name); got != reading(n) {
+				t.Fatalf("the subscriber at %s received %s, want %s", g.Gateway.Name, got, reading(n))
+			}
+		}
+	}
 }
 
 // exchangeConfig changes the site config at one gateway, and expects the change at another.
