@@ -89,6 +89,7 @@ type Retained interface {
 // Server routes the inbound messages, and delivers them live. [mqtt.Server] implements it.
 type Server interface {
 	source.Router
+	AwaitOlderValue(ctx context.Context, p metadata.PartitionID, topic string)
 	PlanDelivery(*ingest.Sender, *batch.Record)
 	PublishUnstored(p metadata.PartitionID, client string, r *batch.Record)
 }
@@ -201,7 +202,7 @@ type appender struct {
 // AppendFrom keeps a retained message from overtaking an older one that waits on another gateway.
 func (a appender) AppendFrom(ctx context.Context, from ingest.Sender, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
 	if r.IsRetained() {
-		a.cfg.Interest.AwaitHeld(ctx, from.Topic)
+		a.server.AwaitOlderValue(ctx, p, from.Topic)
 	}
 	a.server.PlanDelivery(&from, r)
 	return a.cfg.Records.AppendFrom(ctx, from, p, r, c, seq)

@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"context"
 	"math"
 	"time"
 
@@ -80,13 +81,20 @@ func (c *conn) awaitEarlierRecords(d *destination, p *packet.Publish) {
 	if c.removePublisher == nil {
 		c.removePublisher = interest.AddPublisher(c.ctx, c.client)
 	}
-	switch relay := c.s.config.Relay; {
-	case !p.Retain:
-	case relay != nil && relay.HasUncommittedValue(d.topic):
-		interest.Await(c.ctx, []string{d.topic})()
-	default:
-		interest.AwaitHeld(c.ctx, d.topic)
+	if p.Retain {
+		c.s.AwaitOlderValue(c.ctx, d.partition, d.topic)
 	}
+}
+
+// AwaitOlderValue is called before a retained message is appended. It waits briefly for one on the same topic that another gateway
+// has yet to store, or else the older value would remain.
+func (s *Server) AwaitOlderValue(ctx context.Context, p metadata.PartitionID, topic string) {
+	// Without a leader, that lasts for the whole outage, and would hold up each message.
+	if relay := s.config.Relay; relay != nil && relay.HasUncommittedValue(topic) && s.isAvailable(p) {
+		s.config.Interest.Await(ctx, []string{topic})()
+		return
+	}
+	s.config.Interest.AwaitHeld(ctx, topic)
 }
 
 // leaveRecords is called when the connection ends. Its successor may wait for its records, on any gateway.

@@ -45,8 +45,8 @@ import (
 // gateways that have subscribers for it. The fan-out delivers it there, and skips its record later. The publisher's ack still
 // follows the commit, so a subscriber may receive a message that is never acknowledged or stored.
 //
-// Some messages come only from the log (PlanDelivery, in live.go), and so does any that the live way drops. Their records don't
-// wait for others. The publisher's next messages wait for them in the fan-out, which keeps them in order.
+// Some messages come only from the log (PlanDelivery, in live.go), so their records don't wait for others. The log also
+// supplies any that the live way drops. In both cases, the publisher's next messages wait in the fan-out, which keeps them in order.
 //
 // The live way also keeps the site's devices talking to each other when nothing can be stored. The backlog, the records not yet
 // drained to the upstream, can fill a disk for weeks. If the Appender does not accept a QoS 0 message for now, or a full disk

@@ -23,9 +23,5 @@ func (s *sentBatch) tellWatcher() {
 	if s.Err == nil && s.BaseOffset >= 0 {
 		end = s.BaseOffset + int64(s.appended)
 	}
-	err := journalError(s.Err)
-	if err == nil && s.withdrawn > 0 {
-		err = ErrWithdrawn
-	}
-	w.Completed(int(s.appended), end, err)
+	w.Completed(int(s.appended), end, journalError(s.Err))
 }

@@ -17,17 +17,17 @@ import (
 func (pr *partitionReader) noteAhead(offset int64, sum uint64) {
 	if pr.lastNoted != offset+1 { // several of its subscriptions may match
 		pr.lastNoted = offset + 1
-		pr.reader.ahead.add(sum)
+		pr.reader.ahead.add(pr, sum)
 	}
 }
 
 // aheadSums counts the messages that a reader has received, and whose records it must skip, by record.Sum. It is safe
 // for concurrent use.
 type aheadSums struct {
-	total atomic.Int32 // of both maps
+	total atomic.Int32 // of noted and restored
 
 	mu       sync.Mutex
-	noted    map[uint64]int
+	noted    map[*partitionReader]map[uint64]int
 	restored map[uint64]int // these are not saved again, since some never get a record
 	// replaced holds the topics on which the reader has been offered other retained messages, while there are restored sums.
 	replaced map[string]bool
@@ -36,18 +36,36 @@ type aheadSums struct {
 // maxReplaced limits aheadSums.replaced.
 const maxReplaced = 256
 
-func (a *aheadSums) add(sum uint64) {
+func (a *aheadSums) add(pr *partitionReader, sum uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.noted == nil {
-		a.noted = map[uint64]int{}
+		a.noted = map[*partitionReader]map[uint64]int{}
 	}
-	a.noted[sum]++
+	if a.noted[pr] == nil {
+		a.noted[pr] = map[uint64]int{}
+	}
+	a.noted[pr][sum]++
 	a.total.Add(1)
 }
 
+// forget is called when a reader is no longer behind in a partition. Some of the noted records were not for it after all.
+func (a *aheadSums) forget(pr *partitionReader) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.discount(a.noted[pr])
+	delete(a.noted, pr)
+}
+
+// discount is called before counts is dropped.
+func (a *aheadSums) discount(counts map[uint64]int) {
+	for _, n := range counts {
+		a.total.Add(int32(-n))
+	}
+}
+
 // take is called before a message is delivered. It reports whether the reader can skip it.
-func (a *aheadSums) take(m *record.Message) bool {
+func (a *aheadSums) take(pr *partitionReader, m *record.Message) bool {
 	if a.total.Load() == 0 {
 		return false
 	}
@@ -55,7 +73,7 @@ func (a *aheadSums) take(m *record.Message) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	mayBeLive := m.QoS < 2
-	if mayBeLive && a.decrement(a.noted, sum) {
+	if mayBeLive && a.decrement(a.noted[pr], sum) {
 		return true
 	}
 	if mayBeLive && a.decrement(a.restored, sum) {
@@ -80,9 +98,7 @@ func (a *aheadSums) replaceLocked(topic string) {
 	}
 	a.replaced[topic] = true
 	if len(a.replaced) > maxReplaced {
-		for _, n := range a.restored {
-			a.total.Add(int32(-n))
-		}
+		a.discount(a.restored)
 		a.restored, a.replaced = nil, nil
 	}
 }
@@ -102,8 +118,10 @@ func (a *aheadSums) decrement(counts map[uint64]int, sum uint64) (wasCounted boo
 func (a *aheadSums) list() (sums []uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for sum, n := range a.noted {
-		sums = append(sums, slices.Repeat([]uint64{sum}, n)...)
+	for _, counts := range a.noted {
+		for sum, n := range counts {
+			sums = append(sums, slices.Repeat([]uint64{sum}, n)...)
+		}
 	}
 	return sums
 }

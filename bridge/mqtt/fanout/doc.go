@@ -44,7 +44,7 @@
 //	Receive ─▶ mailbox.go ─▶ feed.go ──────────▶ offers.go ─────▶ subscribers
 //	                         in each publisher's    │
 //	                         order                  ▼
-//	log ─────────────────────────────────────▶ pending.go ─▶ the subscribers that lack the message
+//	log ─────────────────────────────────────▶ resolve.go ─▶ the subscribers that lack the message
 //
 // A checksum relates a message to its record; see [record.Sum]. Nothing depends on how long a commit takes. The publisher's
 // gateway says which record a message must follow, and when records have their results. Whatever is in doubt comes from
@@ -55,7 +55,7 @@
 //   - A partition that commits nothing for stallTime lets QoS 0 messages overtake what they wait for. An overtaken
 //     QoS 0 message on the same topic is dropped.
 //   - A retained message is repeated if that makes a subscriber's last message the retained one; see lastvalue.go.
-//   - A resend is delivered again if its first try was stored too.
+//   - A resend is delivered again if its first try was stored too, or if its topic has moved on; see resolve.go.
 //
 // A message that has no record, for example because the disk is full, reaches only the subscribers that are caught up.
 //

@@ -35,7 +35,7 @@ type feed struct {
 	releaseAt uint64
 
 	passed uint64 // the records up to this number have been read, or will not be stored
-	missed uint64 // the last message that the tail has dropped; later ones wait for its record
+	missed uint64 // the last message that the tail has dropped; the others wait for its record
 
 	// The origin's reports take effect when the tail has read as far. due stays until then, so that a tail that is always
 	// slightly behind gets there too.
@@ -78,7 +78,7 @@ func (t *tail) handle(events []event) {
 			feeds[e.Origin] = f
 		}
 		if e.isDisconnect {
-			t.abandon(f)
+			t.abandonAll(f)
 			delete(feeds, e.Origin)
 			continue
 		}
@@ -93,7 +93,7 @@ func (t *tail) handle(events []event) {
 func (f *feed) noteProgress(l *record.Live) {
 	if l.IsFull && l.Message == nil {
 		for _, x := range f.queue {
-			x.isFull = x.isFull || (f.latest.Completed < x.sequence && x.sequence <= l.Completed)
+			x.isFull = x.isFull || (f.latest.Completed < x.recordNumber && x.recordNumber <= l.Completed)
 		}
 	}
 	f.latest = l.Progress
@@ -118,7 +118,7 @@ func (t *tail) accept(f *feed, l *record.Live) {
 	mustWait := x.after > f.passed && !t.mayJump(x)
 	hasSpace := list.hasSpace(x) && (!mustWait || list.waitingBytes < maxWaitingBytes)
 	if !hasSpace || list.read.mayHave(x, l) {
-		f.missed = max(f.missed, x.sequence)
+		f.missed = max(f.missed, x.recordNumber)
 		t.drop(x)
 		return
 	}
@@ -156,10 +156,10 @@ func (t *tail) pass(f *feed, number uint64) {
 		return
 	}
 	f.passed = number
-	if len(f.waiting) > 0 && number >= f.releaseAt {
+	if len(f.waiting) > 0 && number >= max(f.releaseAt, f.missed) {
 		t.releaseWaiting(f)
 	}
-	t.orphanUpTo(f, number)
+	t.abandonUpTo(f, number)
 	if f.due.Completed <= number {
 		f.due = f.latest
 	}
@@ -169,11 +169,10 @@ func (t *tail) pass(f *feed, number uint64) {
 func (t *tail) releaseWaiting(f *feed) {
 	f.releaseAt = math.MaxUint64
 	f.waiting = slices.DeleteFunc(f.waiting, func(x *Pending) bool {
-		switch hasFailed := x.hasRecord() && x.sequence <= f.passed; {
+		switch hasFailed := x.hasRecord() && x.recordNumber <= f.passed; {
 		case x.isRemoved:
-		case hasFailed && !x.isFull: // it may have been withdrawn as outdated
-			t.drop(x)
-		case x.after <= f.passed || t.mayJump(x):
+		case hasFailed && !x.isFull: // see abandonUpTo
+		case max(x.after, f.missed) <= f.passed || t.mayJump(x):
 			t.release(f, x)
 		default:
 			f.releaseAt = min(f.releaseAt, x.after)
@@ -194,32 +193,36 @@ func (t *tail) release(f *feed, x *Pending) {
 		}
 		list.strip(x) // it may be outdated, so its subscribers wait for the record
 	}
-	if x.after > f.passed {
-		f.jumpedTo = max(f.jumpedTo, x.after)
+	if after := max(x.after, f.missed); after > f.passed {
+		f.jumpedTo = max(f.jumpedTo, after)
 		list.jumps.add(x)
 	}
 	t.offer(x)
 }
 
-// orphanUpTo stops expecting the records up to a number.
-func (t *tail) orphanUpTo(f *feed, number uint64) {
-	for len(f.queue) > 0 && (f.queue[0].sequence <= number || f.queue[0].isRemoved) {
-		if x := f.queue[0]; !x.isRemoved {
-			t.p.pending.orphan(x)
+// abandonUpTo stops expecting the records up to a number.
+func (t *tail) abandonUpTo(f *feed, number uint64) {
+	for len(f.queue) > 0 && (f.queue[0].recordNumber <= number || f.queue[0].isRemoved) {
+		switch x := f.queue[0]; {
+		case x.isRemoved:
+		case x.isWaiting: // it may have been withdrawn as outdated
+			t.drop(x)
+		default:
+			t.p.pending.abandon(x)
 		}
 		f.queue[0] = nil
 		f.queue = f.queue[1:]
 	}
 }
 
-// abandon stops expecting the records of an origin, which may have died.
-func (t *tail) abandon(f *feed) {
+// abandonAll stops expecting the records of an origin, which may have died.
+func (t *tail) abandonAll(f *feed) {
 	for _, x := range f.waiting {
 		if !x.isRemoved {
 			t.drop(x)
 		}
 	}
-	t.orphanUpTo(f, math.MaxUint64)
+	t.abandonUpTo(f, math.MaxUint64)
 }
 
 // advanceLive is called after the tail has read records, which waiting messages and newcomers may have needed.
@@ -241,7 +244,7 @@ func (t *tail) sweep() {
 	list := &t.p.pending
 	hasOverdue := false
 	for _, f := range list.feeds {
-		t.orphanUpTo(f, f.passed)
+		t.abandonUpTo(f, f.passed)
 		hasOverdue = hasOverdue || f.hasOverdue()
 	}
 	t.isStalled = hasOverdue && time.Since(t.readAt) >= stallTime

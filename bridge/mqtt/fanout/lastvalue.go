@@ -133,23 +133,26 @@ func (t *tail) correctRetained() {
 	t.f.mu.Lock()
 	defer t.f.mu.Unlock()
 	for _, topic := range due {
-		if slices.ContainsFunc(list.retained[topic], func(x *Pending) bool { return !x.isOrphan() }) {
+		if slices.ContainsFunc(list.retained[topic], func(x *Pending) bool { return !x.isAbandoned() }) {
 			continue // its record will settle the matter
 		}
+		t.resendRetained(topic, list.doubts[topic])
 		list.noteRetainedRecord(topic, nil)
-		t.resendRetained(topic)
 	}
 }
 
 // resendRetained queues a topic's retained message for its subscribers. Fanout.mu must be held.
-func (t *tail) resendRetained(topic string) {
+func (t *tail) resendRetained(topic string, d doubt) {
 	if t.f.c.Retained == nil {
 		return
 	}
 	done := map[*Reader]bool{}
 	for _, sub := range t.f.tree.match(nil, topic) {
 		r := sub.reader
-		if done[r] || r.isShare() {
+		s := sub.in(t.p)
+		const never = 2 // see packet.Options.RetainHandling
+		hasNoValue := s == nil || (d.number < s.firstLive && sub.Options.RetainHandling() == never)
+		if done[r] || r.isShare() || hasNoValue {
 			continue
 		}
 		done[r] = true

@@ -364,7 +364,7 @@ func TestLastMessageIsTheRetainedOne(t *testing.T) {
 				b, _ := s.subscribe("lamp", 1)
 				s.want(b, "at first", "retained old")
 				test(s, b)
-				time.Sleep(2 * orphanLifetime)
+				time.Sleep(2 * abandonedLifetime)
 				s.want(b, "in the end")
 			})
 		})
@@ -424,5 +424,90 @@ func TestLastMessageIsTheRetainedOne(t *testing.T) {
 		s.commit(s.remote)
 		s.want(b, "the first subscriber", "retained 1", "retained 2", "retained 3")
 		s.want(second, "the second subscriber", "retained 2", "retained 3")
+	})
+}
+
+// The first try says nothing about a subscriber that did not get it, or about a topic that has moved on.
+func TestResendIsDelivered(t *testing.T) {
+	runLive(t, func(_ *testing.T, s *liveSite) {
+		old, _ := s.subscribe("lamp", 1)
+		s.publish(s.remote, "QoS 1 on")
+		s.remote.disconnect()
+		young, _ := s.subscribe("lamp", 1)
+		s.resend(s.local, "QoS 1 on")
+		s.commit(s.local)
+		s.want(old, "a subscriber from before the first try", "QoS 1 on")
+		s.want(young, "a subscriber from after it", "QoS 1 on")
+
+		s.publish(s.local, "QoS 1 on")
+		s.fail(s.local, ingest.ErrUnavailable)
+		time.Sleep(time.Minute)
+		s.publish(s.local, "QoS 1 off")
+		s.resend(s.local, "QoS 1 on")
+		s.commit(s.local)
+		s.want(old, "a minute later", "QoS 1 on", "QoS 1 off", "QoS 1 on")
+	})
+}
+
+func TestResendRepeatsNoOtherMessage(t *testing.T) {
+	runLive(t, func(_ *testing.T, s *liveSite) {
+		b, _ := s.subscribe("lamp", 1)
+		s.publish(s.remote, "QoS 1 another's")
+		s.resend(s.local, "QoS 1 resent")
+		s.commit(s.local)
+		s.commit(s.remote)
+		s.want(b, "after both commits", "QoS 1 another's", "QoS 1 resent")
+	})
+}
+
+// A burst has one timestamp, so its identical messages can't be told apart.
+func TestIdenticalMessagesKeepTheirOrder(t *testing.T) {
+	for first := range 4 {
+		runLiveOnEach(t, func(_ *testing.T, s *liveSite, o *testOrigin) {
+			b, _ := s.subscribe("lamp", 1)
+			s.f.c.Memory.(*budget).setFull(true)
+			s.publish(o, "on", "off")
+			s.f.c.Memory.(*budget).setFull(false)
+			s.publish(o, "on", "last")
+			s.store(o, first)
+			o.report()
+			s.transmit(o)
+			s.commit(o)
+			s.want(b, fmt.Sprintf("with %d in the first commit", first), "on", "off", "on", "last")
+		})
+	}
+}
+
+// A session that resumes late in an outage gets QoS 0 at once, and what it has missed at QoS 1 afterward, in order.
+func TestResumeLateInOutage(t *testing.T) {
+	runLiveOnEach(t, func(t *testing.T, s *liveSite, o *testOrigin) {
+		s.subscribe("#", 0)
+		s.publish(o, "QoS 1 stripped")
+		for n := range 2 * maxKeptBytes / record.Overhead {
+			s.publish(o, fmt.Sprint(n))
+		}
+		s.publish(o, "QoS 1 kept")
+		time.Sleep(time.Minute)
+		b := &inbox{}
+		saved := map[metadata.PartitionID]int64{partitionOf(0): 0}
+		s.readers = append(s.readers, restore(t, s.f, b, saved, s.site.partitions(), packet.Subscription{Filter: "lamp", Options: 1}))
+		s.publish(o, "QoS 1 new", "fresh")
+		s.want(b, "during the outage", "fresh")
+		s.commit(o)
+		s.publish(o, "QoS 1 afterward")
+		s.want(b, "after the outage", "QoS 1 stripped", "QoS 1 kept", "QoS 1 new", "QoS 1 afterward")
+	})
+}
+
+func TestCorrectionSparesThoseWhoWantNoValue(t *testing.T) {
+	runLive(t, func(_ *testing.T, s *liveSite) {
+		s.f.c.Retained = newTestIndex()
+		s.commitUnannounced(false, "retained old")
+		s.subscribe("lamp", 1)
+		s.publish(s.remote, "retained lost")
+		s.remote.disconnect()
+		b, _ := s.subscribe("lamp", 1|2<<4)
+		time.Sleep(2 * correctionDelay)
+		s.want(b, "with Retain Handling 2")
 	})
 }

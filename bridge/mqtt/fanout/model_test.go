@@ -157,7 +157,7 @@ func (s *modelSession) Deliver(msg *record.Message, delivery Delivery) bool {
 	case s.got[n] > 1:
 		s.m.t.Errorf("%+v was delivered %d times", *p, s.got[n])
 	default:
-		s.checkOrder(p)
+		s.checkOrder(p, delivery.QoS)
 	}
 	return true
 }
@@ -178,16 +178,17 @@ type order struct {
 	client, topic string
 	partition     int
 	mayGoAhead    bool
+	isQoS0        bool // as published
 }
 
 // checkOrder checks the order of a publisher's messages on a topic and, from the subscription onward, in a partition. A stall
 // lets those at QoS 0 go ahead.
-func (s *modelSession) checkOrder(p *published) {
-	mayGoAhead := s.m.hasOutages && p.qos == 0
+func (s *modelSession) checkOrder(p *published, qos byte) {
+	mayGoAhead := s.m.hasOutages && qos == 0
 	if mayGoAhead && s.m.hasFailures { // a subscriber that is behind at a failure gets the message from the log, even if it is overtaken
 		return
 	}
-	orders := []order{{client: p.client, topic: p.topic, mayGoAhead: mayGoAhead}}
+	orders := []order{{client: p.client, topic: p.topic, mayGoAhead: mayGoAhead, isQoS0: mayGoAhead && p.qos == 0}}
 	isInAnyOrder := mayGoAhead || p.gone || (s.m.hasOutages && p.number < s.connectedAfter)
 	if !isInAnyOrder && s.isDue(p, func(f *modelFilter) bool { return p.number >= f.after }) {
 		orders = append(orders, order{client: p.client, partition: p.partition})
@@ -216,13 +217,12 @@ func (m *model) isStale(p *published) bool { return p.late && !p.retain && !m.f.
 // isOwed reports whether the client must have received a stored message by the end of the run.
 func (s *modelSession) isOwed(p *published) bool {
 	isReplaced := slices.ContainsFunc(s.m.all, func(x *published) bool { return x.topic == p.topic && !x.at.Before(p.at) && x != p })
-	if s.m.hasOutages && p.qos == 0 && isReplaced { // a stall may let the newer one go ahead
-		return false
-	}
+	mayBeOvertaken := s.m.hasOutages && isReplaced // a stall may let the newer one go ahead
 	return s.isDue(p, func(f *modelFilter) bool {
 		wasOffline := p.number < s.connectedAfter && !s.m.f.c.QueueQoS0
 		isQoS0 := min(p.qos, f.lowestQoS) == 0
-		return p.number >= f.after && !(isQoS0 && (wasOffline || s.m.isStale(p)))
+		mayMissAtQoS0 := wasOffline || mayBeOvertaken || s.m.isStale(p)
+		return p.number >= f.after && !(isQoS0 && mayMissAtQoS0)
 	})
 }
 
@@ -477,6 +477,9 @@ func (m *model) finish() {
 	}
 	m.checkLive()
 	for _, s := range m.sessions {
+		if noted := s.reader.ahead.list(); len(noted) > 0 {
+			m.t.Errorf("client %d has caught up, but still has %d messages to skip", s.id, len(noted))
+		}
 		s.leave()
 	}
 	m.f.Wait()

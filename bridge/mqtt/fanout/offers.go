@@ -24,6 +24,7 @@ type livePosition struct {
 	// liveAt is the offset that the live tail must reach first. The records below it may be older than any live message.
 	liveAt    int64
 	resumedAt time.Time // when its session reconnected, or zero
+	owed      int       // how many messages it has passed without receiving them, not counting abandoned ones
 	lastNoted int64     // see noteAhead
 
 	isNewcomer  bool // it is in tail.newcomers
@@ -59,8 +60,22 @@ func (s *scope) beginLive(filter string, isNew bool) {
 
 // owe makes the reader receive a message from the log, although it passes the offer.
 func (pr *partitionReader) owe(x *Pending) {
-	if !x.isRemoved && !slices.Contains(x.owedTo, pr) {
-		x.owedTo = append(x.owedTo, pr)
+	if x.isRemoved || slices.Contains(x.owedTo, pr) {
+		return
+	}
+	x.owedTo = append(x.owedTo, pr)
+	if !x.isAbandoned() {
+		pr.owed++
+	}
+}
+
+// stopExpecting is called before x is abandoned or removed. No reader waits for its record any longer.
+func (x *Pending) stopExpecting() {
+	if x.isAbandoned() {
+		return
+	}
+	for _, pr := range x.owedTo {
+		pr.owed--
 	}
 }
 
@@ -74,6 +89,7 @@ func (pr *partitionReader) leaveLive() { pr.nextLive = min(pr.nextLive, pr.parti
 
 // joinLive lets a member of the live tail receive live messages. Fanout.mu must be held.
 func (t *tail) joinLive(pr *partitionReader) {
+	pr.reader.ahead.forget(pr)
 	list := &t.p.pending
 	hasMissedOffers := pr.nextLive < list.end && list.removed < len(list.offered)
 	if !hasMissedOffers && t.hasReached(pr) {
@@ -183,21 +199,28 @@ func (t *tail) offerTo(x *Pending, isNext func(*partitionReader) bool) (isMissed
 func (t *tail) deliverLive(o *offer, x *Pending) bool {
 	wasOffline := x.sentAt.Before(o.resumedAt)
 	isQueued := o.delivery.QoS > 0 || x.isRetained || t.f.c.QueueQoS0
-	// A shared subscription needs the offset to pass an unacknowledged message to another member.
-	needsRecord := x.qos > 0 && o.reader.isShare()
+	// A shared subscription needs the offset to pass an unacknowledged message to another member. Any other reader
+	// must not get one ahead of those that it is owed.
+	needsRecord := x.message == nil || (o.delivery.QoS > 0 && (o.owed > 0 || o.reader.isShare()))
 	switch {
 	case wasOffline && !isQueued:
 		return true
 	case !isQueued && o.reader.isShare() && time.Since(x.sentAt) >= replica.LateAfter: // it has only just begun to read
 		return true
-	case x.isOrphan(), needsRecord && t.isStalled:
+	case x.isAbandoned():
 		o.owe(x)
 		return true
-	case x.message == nil, needsRecord:
+	case needsRecord && t.isStalled && !isQueued: // later ones are about to overtake it
+		t.f.c.Missed.Inc()
+		return true
+	case needsRecord && t.isStalled && !t.f.c.QueueQoS0:
+		o.owe(x)
+		return true
+	case needsRecord:
 		return false
 	case wasOffline && !t.isStalled: // it may follow records that nobody wanted live at the time
 		return false
-	case o.reader.ahead.take(x.message):
+	case o.reader.ahead.take(o.partitionReader, x.message):
 		return true
 	}
 	o.delivery.Pending = x

@@ -8,7 +8,6 @@ import (
 
 	"cistern/bridge/record"
 	"cistern/gossip/metadata"
-	"cistern/segstore/batch"
 	"cistern/segstore/replica"
 )
 
@@ -21,36 +20,37 @@ const (
 	pendingBytes = 320
 	// maxKeptBytes limits the messages that a partition keeps for subscribers that could not take them at once.
 	maxKeptBytes = 1 << 20
-	// orphanLifetime is how long an orphan is remembered. A device needs that long to notice that its gateway is gone,
+	// abandonedLifetime is how long an abandoned message is remembered. A device needs that long to notice that its gateway is gone,
 	// if it has a keep-alive of three minutes.
-	orphanLifetime = 5 * time.Minute
+	abandonedLifetime = 5 * time.Minute
 )
 
 // Pending is a live message whose record the live tail has not read yet.
 //
-// It becomes an orphan when its record is no longer expected, because that has failed, or its origin is gone. The record
+// It is abandoned when its record is no longer expected, because that has failed, or its origin is gone. The record
 // may come anyway, and so may that of a resend.
 type Pending struct {
 	list   *pendingList
 	sum    uint64       // see record.Sum
 	offset atomic.Int64 // of its record; -1 until that is read
 
-	message    *record.Message // nil if it has been stripped to save memory
-	size       int             // of message
-	topic      string
-	content    uint64 // see record.ContentSum
-	timestamp  int64
-	qos        byte
-	isRetained bool
+	message     *record.Message // nil if it has been stripped to save memory
+	size        int             // of message
+	topic       string
+	content     uint64 // see record.ContentSum
+	timestamp   int64
+	qos         byte
+	isRetained  bool
+	mayBeResent bool // the record of a resend counts as its own; see resolveResend
 
-	feed       *feed  // nil for an orphan, or if it has no record
-	sequence   uint64 // see record.Live.Number
-	after      uint64 // see record.Live.After
-	sentAt     time.Time
-	orphanedAt time.Time
-	isFull     bool // see record.Live.IsFull
-	isWaiting  bool // it is in feed.waiting
-	isRemoved  bool
+	feed         *feed  // nil once it is abandoned, or if it has no record
+	recordNumber uint64 // see record.Live.Number
+	after        uint64 // see record.Live.After
+	sentAt       time.Time
+	abandonedAt  time.Time
+	isFull       bool // see record.Live.IsFull
+	isWaiting    bool // it is in feed.waiting
+	isRemoved    bool
 
 	number uint64             // its position among the partition's offers; 0 until it is offered
 	owedTo []*partitionReader // the readers that have passed it without receiving it
@@ -68,9 +68,9 @@ func (x *Pending) Record() (p metadata.PartitionID, offset int64, ok bool) {
 }
 
 // hasRecord reports whether the origin has tried to store the message.
-func (x *Pending) hasRecord() bool { return x.sequence != 0 }
+func (x *Pending) hasRecord() bool { return x.recordNumber != 0 }
 
-func (x *Pending) isOrphan() bool { return !x.orphanedAt.IsZero() }
+func (x *Pending) isAbandoned() bool { return !x.abandonedAt.IsZero() }
 
 // pendingList holds the pending messages of one partition. The live tail changes it with the read lock on Fanout.mu, so
 // everybody else needs the write lock.
@@ -89,6 +89,9 @@ type pendingList struct {
 	keptFrom     uint64 // lower numbers have been stripped
 	evicted      int    // how many late records to expect whose messages were delivered live; see expire
 
+	// longAbandoned has the topics, by record.TopicSum, of the messages that were abandoned correctionDelay ago.
+	longAbandoned map[uint32]bool
+
 	read  recentRecords
 	jumps jumps
 	retainedOrder
@@ -106,7 +109,7 @@ func (l *pendingList) newPending(from *record.Live) *Pending {
 	m := from.Message
 	x := &Pending{
 		list: l, message: m, size: m.Size, topic: m.Topic, content: record.ContentSum(m.Topic, m.Payload), timestamp: m.Time.UnixMilli(),
-		qos: m.QoS, isRetained: m.Retain, sequence: from.Number, sentAt: from.SentAt, isFull: from.IsFull,
+		qos: m.QoS, isRetained: m.Retain, mayBeResent: m.QoS == 1, recordNumber: from.Number, sentAt: from.SentAt, isFull: from.IsFull,
 	}
 	x.sum = record.Sum(x.content, x.timestamp)
 	x.offset.Store(-1)
@@ -160,28 +163,6 @@ func (l *pendingList) unindex(x *Pending) {
 	x.twin, x.lastTwin = nil, nil
 }
 
-// findFirstTry returns the message that a resend repeats, or nil. If the first try is stored after all, its record is
-// delivered instead, so a subscriber never gets fewer messages than there are records.
-func (l *pendingList) findFirstTry(topic string, content uint64) *Pending {
-	for _, x := range l.offered {
-		isSame := x.content == content && x.topic == topic
-		if isSame && x.qos == 1 && !x.isRemoved {
-			return x
-		}
-	}
-	return nil
-}
-
-// forgetFirstTries is called for a resend that subscribers receive a second time. The client's later messages on its topic
-// will be resent too, and must follow it again.
-func (l *pendingList) forgetFirstTries(topic string) {
-	for _, x := range l.offered {
-		if x.qos == 1 && x.topic == topic {
-			l.remove(x)
-		}
-	}
-}
-
 // from returns the offered messages from a number onward.
 func (l *pendingList) from(number uint64) []*Pending {
 	i, _ := slices.BinarySearchFunc(l.offered, number, func(x *Pending, n uint64) int { return cmp.Compare(x.number, n) })
@@ -233,10 +214,11 @@ func (l *pendingList) strip(x *Pending) {
 	}
 }
 
-// orphan stops expecting the record of an offered message. Nobody else receives the message, since it may be outdated.
-func (l *pendingList) orphan(x *Pending) {
+// abandon stops expecting the record of an offered message. Nobody else receives the message, since it may be outdated.
+func (l *pendingList) abandon(x *Pending) {
+	x.stopExpecting()
 	x.feed = nil
-	x.orphanedAt = time.Now()
+	x.abandonedAt = time.Now()
 	l.strip(x)
 	l.doubt(x)
 }
@@ -247,6 +229,8 @@ func (l *pendingList) remove(x *Pending) {
 		return
 	}
 	x.isRemoved = true
+	x.mayBeResent = false
+	x.stopExpecting()
 	x.owedTo = nil
 	l.endWait(x)
 	l.strip(x)
@@ -267,15 +251,18 @@ func (l *pendingList) compact() {
 	}
 }
 
-// expire removes old orphans, and makes space if old records will be dropped as late.
+// expire removes old abandoned messages, and makes space if old records will be dropped as late.
 func (l *pendingList) expire(dropsLate bool) {
 	needsSpace := l.f.pendingCount.Load() > maxPending/2
+	l.longAbandoned = map[uint32]bool{}
 	for _, x := range l.offered {
 		willBeLate := dropsLate && x.qos == 0 && time.Since(x.sentAt) >= replica.LateAfter // see tail.dropLate
 		switch {
 		case x.isRemoved:
-		case x.isOrphan() && (needsSpace || time.Since(x.orphanedAt) >= orphanLifetime):
+		case x.isAbandoned() && (needsSpace || time.Since(x.abandonedAt) >= abandonedLifetime):
 			l.remove(x)
+		case x.isAbandoned() && x.mayBeResent && time.Since(x.abandonedAt) >= correctionDelay:
+			l.longAbandoned[record.TopicSum(x.content)] = true
 		case needsSpace && willBeLate:
 			if !x.isRetained {
 				l.evicted++
@@ -299,32 +286,4 @@ func (l *pendingList) clear() {
 	for topic := range l.doubts {
 		l.endDoubt(topic)
 	}
-}
-
-// resolve is called when the live tail reads a record. It returns the record's live message, or nil.
-func (t *tail) resolve(r *batch.Record, topic string) *Pending {
-	list := &t.p.pending
-	content := record.ContentSum(topic, r.Value)
-	sum := record.Sum(content, r.Timestamp)
-	x := list.bySum[sum]
-	switch {
-	case x != nil && (x.topic != topic || x.qos != record.QoS(r)): // anybody can forge a CRC
-		x = nil
-	case x != nil && x.feed != nil:
-		t.pass(x.feed, x.sequence-1) // this offers x, if it is still waiting
-	case x == nil && record.IsResend(r) && record.QoS(r) == 1:
-		if x = list.findFirstTry(topic, content); x == nil {
-			list.forgetFirstTries(topic)
-		}
-	}
-	if x != nil {
-		x.offset.Store(r.Offset)
-		return x
-	}
-	list.read.add(recentRecord{content, r.Timestamp, r.Offset, t.readAt})
-	if list.jumps.hasOvertaken(content, r.Timestamp) && record.IsQoS0(r) && !r.IsRetained() {
-		t.f.c.Missed.Inc()
-		return &Pending{content: content, isRemoved: true} // all readers count as having it
-	}
-	return nil
 }

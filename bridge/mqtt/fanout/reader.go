@@ -64,7 +64,8 @@ func (s *subscription) topicFilter() string {
 // scope is a partition that a subscription reads. Only records at or after the offset from match.
 type scope struct {
 	*partitionReader
-	from int64
+	from      int64
+	firstLive uint64 // the live messages with lower numbers were offered before the subscription
 }
 
 // partitionReader is a Reader's position in one partition.
@@ -337,6 +338,10 @@ func (s *subscription) begin(at *scope, old *subscription, isNew bool) {
 	case at.from < at.next:
 		at.rewind()
 	}
+	at.firstLive = at.partition.pending.end
+	if oldScope != nil {
+		at.firstLive = oldScope.firstLive
+	}
 	at.beginLive(s.Filter, isNew && !old.waitsFor(at.partition.id))
 	if at.refs == 1 { // no other subscription needs the earlier records
 		at.next = max(at.next, at.from)
@@ -408,6 +413,7 @@ func (r *Reader) remove(sub *subscription) {
 // leave removes the reader from a partition. Fanout.mu must be held.
 func (r *Reader) leave(pr *partitionReader) {
 	pr.detach()
+	r.ahead.forget(pr)
 	r.partitions = slices.DeleteFunc(r.partitions, func(other *partitionReader) bool { return other == pr })
 	p := pr.partition
 	p.readers--

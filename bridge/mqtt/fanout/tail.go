@@ -307,7 +307,7 @@ func (t *tail) deliver(o *offer, m *record.Message) {
 	if o.partitionReader == nil { // see dropLate
 		return
 	}
-	if o.reader.ahead.take(m) {
+	if o.reader.ahead.take(o.partitionReader, m) {
 		return
 	}
 	if !o.reader.s.Deliver(m, o.delivery) {

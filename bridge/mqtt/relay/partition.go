@@ -23,8 +23,8 @@ import (
 //	was sent on a connection that has failed                all later messages
 
 const (
-	// maxRecent is the number of records that a new subscription is compared with. It covers a shared commit at 1,000
-	// messages per second.
+	// maxRecent is the number of records that a new subscription is compared with. If more are uncommitted, all messages
+	// wait for the next commit.
 	maxRecent = 512
 	// maxRecentTopic bounds their memory. A longer topic counts as wanted.
 	maxRecentTopic = 256
@@ -105,6 +105,7 @@ func (p *partition) Queued(from ingest.Sender, r *batch.Record) (isAwaited bool)
 		o := p.outletTo(target)
 		if from.IsLive && p.sendMessage(o, from.Client, live) {
 			recent.sentTo |= o.bit
+			isAwaited = isAwaited || o.after > p.progress.Completed
 		} else {
 			o.follow(from.Client, p.last)
 			isAwaited = true
