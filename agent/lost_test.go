@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"cistern/agent/admin"
 	"cistern/agent/api"
@@ -204,10 +205,9 @@ func TestLostEndThatWasDrainedFirst(t *testing.T) {
 	a.awaitMQTT(t)
 	flows := func() []status.FlowStatus { return a.Status().Streams[0].Partitions[0].Flows }
 	await.True(t, func() bool { return a.Status().Uplink.Records > 0 }, "the backlog to start draining")
-	a.append(t, p, batch.Record{Value: []byte("live value")})
-	await.True(t, func() bool {
-		return slices.ContainsFunc(flows(), func(f status.FlowStatus) bool { return f.Position > backlog })
-	}, "the live record to be drained")
+	a.append(t, p, batch.Record{Value: []byte("live value"), Timestamp: time.Now().UnixMilli()})
+	hasLiveRecord := func(f status.FlowStatus) bool { return f.Position <= backlog && (f.To < 0 || f.To > backlog) }
+	await.True(t, func() bool { return !slices.ContainsFunc(flows(), hasLiveRecord) }, "the live record to be drained")
 	stop()
 	damage(t, offline.Gateway.Data, "live value")
 
