@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -140,6 +141,32 @@ func TestSessionAndLiveMessages(t *testing.T) {
 			})
 		}
 	}
+}
+
+// A client counts as quiet unless it sends back to back.
+func TestQuietClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := start(t, inMemory)
+		c := g.connect(packet.V311, "c")
+		check := func(what string, want bool) {
+			t.Helper()
+			if got := g.store.lastSender().IsQuiet; got != want {
+				t.Errorf("%s: IsQuiet is %t, want %t", what, got, want)
+			}
+		}
+		one := (&packet.Publish{Topic: []byte("a")}).AppendTo(nil, packet.V311)
+		c.write(slices.Concat(one, one))
+		check("two messages in one segment", false)
+		c.write(one)
+		check("one message", true)
+		for id, want := range []bool{true, false} {
+			time.Sleep(time.Millisecond)
+			c.publish("a", 1, uint16(1+id))
+			check(fmt.Sprint("QoS 1 message ", 1+id), want)
+			g.store.commit(-1)
+			c.expectAck(packet.TypePuback)
+		}
+	})
 }
 
 // A will goes live, unless it may have to wait and be withdrawn. The device's next message then follows it.

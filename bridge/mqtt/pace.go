@@ -36,6 +36,7 @@ type pace struct {
 	patienceMillis uint16 // how long its PUBACK can wait
 	networkMillis  uint16 // how much of a silence the network can account for
 	burstLeft      uint8  // how many more messages don't wait; see burstMemory
+	wasFollowed    bool   // more input had arrived with the last message, at any QoS
 	hasUnacked     bool   // earlier messages were waiting for theirs
 }
 
@@ -112,6 +113,8 @@ func (c *conn) sender(d *destination, p *packet.Publish) ingest.Sender {
 	from := ingest.Sender{Principal: c.principal, Client: c.client, Topic: d.topic, HasUnacked: p.QoS > 0 && c.pace.hasUnacked}
 	from.Reviewer = c.reviewer(p, d.route.Acks == metadata.AcksNone)
 	from.IsOverdue = c.clock.overdueReads > 0
+	isFollowed := c.in.Buffered() > 0
+	from.IsQuiet = !isFollowed && !c.pace.wasFollowed && (p.QoS == 0 || c.pace.burstLeft == 0)
 	switch {
 	case p.QoS == 2: // its publisher has a second round trip ahead
 	case c.activity.count <= shortVisit: // it may have connected only for this

@@ -155,6 +155,7 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 	default:
 		c.publishRouted(p, seq)
 	}
+	c.pace.wasFollowed = c.in.Buffered() > 0
 	return nil
 }
 

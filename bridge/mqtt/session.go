@@ -377,7 +377,7 @@ func (s *Server) PublishWill(ctx context.Context, client string, o session.Owner
 		err = errDiskQuota
 		r := m.ToRecord(&w.Message, &opts, time.Now())
 		if d.route.Local || s.config.DiskQuota.Take(opts.Principal, client, w.Message.Size(packet.V5)) {
-			from := ingest.Sender{Principal: opts.Principal, Client: client, Topic: d.topic, Reviewer: willReviewer{ctx}}
+			from := ingest.Sender{Principal: opts.Principal, Client: client, Topic: d.topic, IsQuiet: true, Reviewer: willReviewer{ctx}}
 			if s.isInTouch(d.partition) { // otherwise it may wait, and be withdrawn
 				s.PlanDelivery(&from, r)
 			}

@@ -58,11 +58,11 @@ func (c *conn) publishUnstored(d *destination, p *packet.Publish, r *batch.Recor
 	switch {
 	case !mayGoUnstored(p), isPermanent(cause), c.mayBeOutdated(d, r):
 	case !isFull && p.QoS == 0: // one at QoS 1 is resent within seconds
-		c.s.relayUnstored(d.partition, c.client, d.topic, r, false)
+		c.s.relayUnstored(d.partition, c.sender(d, p), r, false)
 	case !isFull:
 	case p.QoS == 1 && c.s.isRepeated(publishID{c.client, c.verifiedUser(), p.PacketID}, d.topic, r):
 	default:
-		c.s.relayUnstored(d.partition, c.client, d.topic, r, true)
+		c.s.relayUnstored(d.partition, c.sender(d, p), r, true)
 		if p.Retain {
 			c.awaitWatched(d.partition)
 			c.s.retainUnstored(c.s.copyToRetain(d.partition, d.topic, r))
@@ -74,20 +74,20 @@ func (c *conn) publishUnstored(d *destination, p *packet.Publish, r *batch.Recor
 // is full. It copies r and never blocks.
 func (s *Server) PublishUnstored(p metadata.PartitionID, client string, r *batch.Record) {
 	topic := record.TopicOf(r)
-	s.relayUnstored(p, client, topic, r, true)
+	s.relayUnstored(p, ingest.Sender{Client: client, Topic: topic}, r, true)
 	if r.IsRetained() {
 		s.retainUnstored(s.copyToRetain(p, topic, r))
 	}
 }
 
-func (s *Server) relayUnstored(p metadata.PartitionID, client, topic string, r *batch.Record, isFull bool) {
+func (s *Server) relayUnstored(p metadata.PartitionID, from ingest.Sender, r *batch.Record, isFull bool) {
 	if s.config.Relay == nil || record.IsCopy(r) {
 		return
 	}
 	if isFull {
 		s.count.unstored.Inc()
 	}
-	s.config.Relay.PublishUnstored(p, client, topic, r, isFull)
+	s.config.Relay.PublishUnstored(p, from, r, isFull)
 }
 
 // copyToRetain returns a copy of a retained message, for retainUnstored or discardCopy. It returns nil if the message must

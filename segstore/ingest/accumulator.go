@@ -75,8 +75,9 @@ type Sender struct {
 	// HasUnacked means that the client can't be told this record's result before those of earlier records.
 	HasUnacked bool
 
-	// IsLive means that subscribers may receive the record ahead of its commit. Only the [Watcher] uses it.
-	IsLive bool
+	// IsLive means that subscribers may receive the record ahead of its commit, and IsQuiet that its client does not send as
+	// fast as it can. Only the [Watcher] uses them.
+	IsLive, IsQuiet bool
 
 	// Reviewer is nil if the record is stored however long it has waited.
 	Reviewer Reviewer

@@ -406,7 +406,7 @@ func TestLastMessageIsTheRetainedOne(t *testing.T) {
 	run("dropped in an outage", func(s *liveSite, b *inbox) {
 		ends := time.Now().Add(time.Hour)
 		s.f.c.IsAvailable = func(metadata.PartitionID) bool { return time.Now().After(ends) }
-		s.local.relay.PublishUnstored(partitionOf(0), "button", "lamp", lampRecord("retained 1"), false)
+		s.local.relay.PublishUnstored(partitionOf(0), ingest.Sender{Topic: "lamp"}, lampRecord("retained 1"), false)
 		time.Sleep(time.Hour)
 		s.want(b, "during the outage", "retained 1")
 		time.Sleep(time.Second)

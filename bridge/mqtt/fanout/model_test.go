@@ -258,7 +258,7 @@ func (m *model) publish() {
 	r := testRecord(p.topic, strconv.Itoa(p.number), p.qos, p.retain)
 	r.Timestamp = p.timestamp()
 	if p.gone {
-		m.origins[origin].relay.PublishUnstored(partitionOf(p.partition), p.client, p.topic, r, false)
+		m.origins[origin].relay.PublishUnstored(partitionOf(p.partition), ingest.Sender{Client: p.client, Topic: p.topic}, r, false)
 	} else {
 		m.origins[origin].publish(p.partition, p.client, r)
 	}

@@ -65,7 +65,7 @@ func testRecord(topic, payload string, qos byte, retain bool) *batch.Record {
 }
 
 func (o *testOrigin) publish(partition int, client string, r *batch.Record) {
-	from := ingest.Sender{Client: client, Topic: string(r.Key), IsLive: record.QoS(r) < 2 && !record.IsResend(r)}
+	from := ingest.Sender{Client: client, Topic: string(r.Key), IsQuiet: true, IsLive: record.QoS(r) < 2 && !record.IsResend(r)}
 	o.relay.Watch(partitionOf(partition)).Queued(from, r)
 	o.uncommitted[partition] = append(o.uncommitted[partition], r)
 }

@@ -18,7 +18,7 @@ import (
 // gateway's subscribers get only from the log:
 //
 //	the record                                              is followed by
-//	may not go live, or did not fit in the queue            its publisher's later messages
+//	may not go live, or there was no capacity for it        its publisher's later messages
 //	was not wanted then, but a newer subscription wants it  the same
 //	was sent on a connection that has failed                all later messages
 
@@ -40,6 +40,7 @@ type partition struct {
 	mu       sync.Mutex
 	last     uint64 // the number of the last record
 	progress record.Progress
+	load     load
 	outlets  []*outlet
 	targets  []interest.Target // scratch memory
 
@@ -97,13 +98,15 @@ func (p *partition) Queued(from ingest.Sender, r *batch.Record) (isAwaited bool)
 	recent := recentRecord{number: p.last, topic: from.Topic, client: from.Client}
 	p.targets = p.relay.cfg.Interest.AppendTargets(p.targets[:0], from.Topic)
 	live := record.Live{Number: p.last}
-	if from.IsLive && len(p.targets) > 0 {
+	isFlooded := p.load.add(r.Timestamp)
+	isLive := from.IsLive && (from.IsQuiet || !isFlooded)
+	if isLive && len(p.targets) > 0 {
 		live.Message = record.FromRecord(metadata.PartitionID{}, r, from.Topic)
 		live.SentAt = time.Now()
 	}
 	for _, target := range p.targets {
 		o := p.outletTo(target)
-		if from.IsLive && p.sendMessage(o, from.Client, live) {
+		if isLive && p.sendMessage(o, from.Client, live) {
 			recent.sentTo |= o.bit
 			isAwaited = isAwaited || o.after > p.progress.Completed
 		} else {
@@ -117,18 +120,23 @@ func (p *partition) Queued(from ingest.Sender, r *batch.Record) (isAwaited bool)
 
 // PublishUnstored sends a client's message that has no record, after those that the client has stored in the partition.
 // isFull means that a full disk is the cause. It never blocks.
-func (r *Relay) PublishUnstored(id metadata.PartitionID, client, topic string, rejected *batch.Record, isFull bool) {
+func (r *Relay) PublishUnstored(id metadata.PartitionID, from ingest.Sender, rejected *batch.Record, isFull bool) {
 	p := r.partition(id)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.targets = r.cfg.Interest.AppendTargets(p.targets[:0], topic)
+	p.targets = r.cfg.Interest.AppendTargets(p.targets[:0], from.Topic)
 	if len(p.targets) == 0 {
 		return
 	}
-	m := record.FromRecord(metadata.PartitionID{}, rejected, topic)
+	// A flood that overflows the memory must not slow down the commits too.
+	if isFlooded := p.load.add(rejected.Timestamp); isFlooded && !from.IsQuiet && !isFull {
+		r.cfg.Missed.Inc()
+		return
+	}
+	m := record.FromRecord(metadata.PartitionID{}, rejected, from.Topic)
 	m.QoS = 0 // it can't be redelivered
 	for _, target := range p.targets {
-		if !p.sendMessage(p.outletTo(target), client, record.Live{Message: m, SentAt: time.Now(), IsFull: isFull}) {
+		if !p.sendMessage(p.outletTo(target), from.Client, record.Live{Message: m, SentAt: time.Now(), IsFull: isFull}) {
 			r.cfg.Missed.Inc()
 		}
 	}

@@ -116,6 +116,32 @@ func TestMessageNamesTheRecordThatItFollows(t *testing.T) {
 	})
 }
 
+// In a flood, a quiet client's messages still go live. The others' do again when it has ended.
+func TestFloodComesFromTheLog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGateway(t)
+		g.cfg.Interest.AddLive("a")
+		countLive := func(messages int, isQuiet bool) (live int) {
+			for range messages {
+				g.Watch(testPartition).Queued(ingest.Sender{Topic: "a", IsLive: true, IsQuiet: isQuiet}, &batch.Record{Timestamp: time.Now().UnixMilli()})
+				for ; len(g.got) > 0; <-g.got {
+					live++
+				}
+			}
+			return live
+		}
+		for second, test := range []struct{ messages, want int }{{floodRate, floodRate}, {2 * floodRate, floodRate}, {2 * floodRate, 0}, {10, 0}, {10, 10}} {
+			if got := countLive(test.messages, false); got != test.want {
+				t.Errorf("second %d: %d of %d messages went live, want %d", second, got, test.messages, test.want)
+			}
+			if test.want < test.messages && countLive(1, true) != 1 {
+				t.Errorf("second %d: a quiet client's message did not go live", second)
+			}
+			time.Sleep(time.Second)
+		}
+	})
+}
+
 // site connects gateways through real site ports.
 type site struct {
 	t       *testing.T
