@@ -34,8 +34,9 @@ type feed struct {
 	// releaseAt is at most the lowest Pending.after in waiting.
 	releaseAt uint64
 
-	passed uint64 // the records up to this number have been read, or will not be stored
-	missed uint64 // the last message that the tail has dropped; the others wait for its record
+	passed  uint64 // the records up to this number have been read, or will not be stored
+	missed  uint64 // the last message that was dropped here; the others wait for its record
+	hurried uint64 // see hurry
 
 	// The origin's reports take effect when the tail has read as far. due stays until then, so that a tail that is always
 	// slightly behind gets there too.
@@ -85,6 +86,7 @@ func (t *tail) handle(events []event) {
 		f.noteProgress(&e.Live)
 		t.applyProgress(f)
 		if e.Message != nil {
+			f.missed = max(f.missed, e.missed)
 			t.accept(f, &e.Live)
 		}
 	}
@@ -137,6 +139,16 @@ func (t *tail) accept(f *feed, l *record.Live) {
 	f.waiting = append(f.waiting, x)
 	x.isWaiting = true
 	list.waitingBytes += x.size
+	t.hurry(f, x)
+}
+
+// hurry starts the commit that a waiting message needs because an earlier one was dropped here, which its origin does not know.
+func (t *tail) hurry(f *feed, x *Pending) {
+	if isPending := f.missed > f.latest.Completed; isPending && f.hurried <= f.latest.Completed {
+		f.hurried = f.missed
+		t.f.c.Interest.Add(x.topic)
+		t.f.c.Interest.Remove(x.topic)
+	}
 }
 
 // mayJump reports whether a message need not wait for earlier records. MQTT orders only messages of the same QoS.
@@ -245,6 +257,7 @@ func (t *tail) sweep() {
 	hasOverdue := false
 	for _, f := range list.feeds {
 		t.abandonUpTo(f, f.passed)
+		f.waiting = slices.DeleteFunc(f.waiting, func(x *Pending) bool { return x.isRemoved })
 		hasOverdue = hasOverdue || f.hasOverdue()
 	}
 	t.isStalled = hasOverdue && time.Since(t.readAt) >= stallTime

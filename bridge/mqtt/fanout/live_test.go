@@ -209,6 +209,36 @@ func TestLostMessagesKeepTheirOrder(t *testing.T) {
 	}
 }
 
+// flushRecorder is an interest.Records that lists the flushes of the topic "lamp".
+type flushRecorder struct{ flushes int }
+
+func (r *flushRecorder) Flush(match func(string) bool) []<-chan struct{} {
+	if match("lamp") {
+		r.flushes++
+	}
+	return nil
+}
+
+// What was pending for a gateway's previous subscriber is forgotten with it. The next one's messages don't wait for a commit window.
+func TestMessageBehindAGapStartsACommit(t *testing.T) {
+	runLiveOnEach(t, func(t *testing.T, s *liveSite, o *testOrigin) {
+		_, previous := s.subscribe("other", 1)
+		o.publish(0, "button", testRecord("other", "pending", 1, false))
+		s.transmit(o)
+		previous.Leave()
+		b, _ := s.subscribe("lamp", 1)
+		records := new(flushRecorder)
+		s.f.c.Interest.SetRecords(records)
+		s.publish(o, "1", "2")
+		if records.flushes != 1 {
+			t.Errorf("%d flushes, want 1", records.flushes)
+		}
+		s.commit(o)
+		s.publish(o, "3")
+		s.want(b, "after the commit", "1", "2", "3")
+	})
+}
+
 func TestRecordOvertakesItsLiveMessage(t *testing.T) {
 	for _, others := range []int{0, 2 * maxRecentRecords} {
 		runLive(t, func(_ *testing.T, s *liveSite) {

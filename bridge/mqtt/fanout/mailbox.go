@@ -51,7 +51,8 @@ type mailbox struct {
 
 type event struct {
 	record.Live
-	isDisconnect bool // only Origin is set
+	missed       uint64 // see arrivedFeed
+	isDisconnect bool   // only Origin is set
 }
 
 // signal makes the live tail run offerLive.
@@ -69,6 +70,7 @@ func (f *Fanout) Receive(l record.Live) {
 	defer a.mu.Unlock()
 	box := a.mailboxes[l.Partition]
 	hasSpace := box != nil && len(box.events) < maxMailboxEvents
+	e := event{Live: l}
 	if m := l.Message; m != nil {
 		feed := a.feed(feedID{l.Origin, l.Partition})
 		feed.last = max(feed.last, l.Number)
@@ -81,11 +83,11 @@ func (f *Fanout) Receive(l record.Live) {
 			}
 			return
 		}
-		l.After = max(l.After, feed.missed)
+		e.missed = feed.missed
 		box.bytes += m.Size
 	}
 	if hasSpace { // otherwise the origin's next message has its progress too
-		box.events = append(box.events, event{Live: l})
+		box.events = append(box.events, e)
 		box.signal()
 	}
 }
