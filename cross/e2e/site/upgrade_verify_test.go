@@ -157,7 +157,7 @@ func (s *upgradeSite) exchangeState(t *testing.T, from, to *Gateway) {
 // exchangeMessages publishes at one gateway, and expects each message once and in order there and at another. Only one of the
 // versions delivers live across gateways.
 func (s *upgradeSite) exchangeMessages(t *testing.T, from, to *Gateway) {
-	const messages = 20
+	const messages = 21 // the last one has QoS 2, so it comes from the log, after any duplicate
 	s.exchanges++
 	topic := fmt.Sprint("plant/exchange-", s.exchanges)
 	received := map[*Gateway]chan string{}
@@ -170,14 +170,15 @@ func (s *upgradeSite) exchangeMessages(t *testing.T, from, to *Gateway) {
 	}
 	button := s.connect(t, from, "button")
 	defer button.Disconnect(0)
-	for n := range int64(messages) {
-		awaitToken(t, button.Publish(topic, byte(n%3), false, reading(n)))
+	for n := range messages {
+		seq := s.Ledger.Next(topic)
+		s.Ledger.Published(topic, seq, []byte(reading(seq)))
+		awaitToken(t, button.Publish(topic, byte(n%3), false, reading(seq)))
 	}
-	awaitToken(t, button.Publish(topic, 2, false, reading(messages))) // it comes from the log, after any duplicate
 	for g, payloads := range received {
-		for n := range int64(messages + 1) {
-			if got := await.Value(t, payloads, "message %d at %s", n, g.Gateway.Name); got != reading(n) {
-				t.Fatalf("the subscriber at %s received %s, want %s", g.Gateway.Name, got, reading(n))
+		for n := range int64(messages) {
+			if got := await.Value(t, payloads, "message %d at %s", n, g.Gateway.Name); got != reading(1+n) {
+				t.Fatalf("the subscriber at %s received %s, want %s", g.Gateway.Name, got, reading(1+n))
 			}
 		}
 	}
