@@ -113,8 +113,8 @@ func (c *conn) sender(d *destination, p *packet.Publish) ingest.Sender {
 	from := ingest.Sender{Principal: c.principal, Client: c.client, Topic: d.topic, HasUnacked: p.QoS > 0 && c.pace.hasUnacked}
 	from.Reviewer = c.reviewer(p, d.route.Acks == metadata.AcksNone)
 	from.IsOverdue = c.clock.overdueReads > 0
-	isFollowed := c.in.Buffered() > 0
-	from.IsQuiet = !isFollowed && !c.pace.wasFollowed && (p.QoS == 0 || c.pace.burstLeft == 0)
+	arrivedAlone := c.in.Buffered() == 0 && !c.pace.wasFollowed
+	from.IsQuiet = arrivedAlone && (p.QoS == 0 || c.pace.burstLeft == 0)
 	switch {
 	case p.QoS == 2: // its publisher has a second round trip ahead
 	case c.activity.count <= shortVisit: // it may have connected only for this

@@ -189,7 +189,8 @@ func (s *modelSession) checkOrder(p *published, qos byte) {
 		return
 	}
 	orders := []order{{client: p.client, topic: p.topic, mayGoAhead: mayGoAhead, isQoS0: mayGoAhead && p.qos == 0}}
-	isInAnyOrder := mayGoAhead || p.gone || (s.m.hasOutages && p.number < s.connectedAfter)
+	isReplayedInStall := s.m.hasOutages && p.number < s.connectedAfter
+	isInAnyOrder := mayGoAhead || p.gone || isReplayedInStall
 	if !isInAnyOrder && s.isDue(p, func(f *modelFilter) bool { return p.number >= f.after }) {
 		orders = append(orders, order{client: p.client, partition: p.partition})
 	}

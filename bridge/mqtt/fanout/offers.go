@@ -201,7 +201,8 @@ func (t *tail) deliverLive(o *offer, x *Pending) bool {
 	isQueued := o.delivery.QoS > 0 || x.isRetained || t.f.c.QueueQoS0
 	// A shared subscription needs the offset to pass an unacknowledged message to another member. Any other reader
 	// must not get one ahead of those that it is owed.
-	needsRecord := x.message == nil || (o.delivery.QoS > 0 && (o.owed > 0 || o.reader.isShare()))
+	takesOnlyQoS0 := o.owed > 0 || o.reader.isShare()
+	needsRecord := x.message == nil || (takesOnlyQoS0 && o.delivery.QoS > 0)
 	switch {
 	case wasOffline && !isQueued:
 		return true
