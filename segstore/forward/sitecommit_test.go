@@ -43,13 +43,13 @@ func (i *siteInterest) AnnounceCommit(lane string) {
 
 // newWearingSite returns a site in which each gateway has a write budget, of which spent bytes are gone, and a replica of
 // every partition. Its batches are not compressed.
-func newWearingSite(t *testing.T, gateways int, flush time.Duration, spent int) *testSite {
+func newWearingSite(t *testing.T, gateways int, flush time.Duration, spent int64) *testSite {
 	s := newSiteOf(t, gateways, metadata.WindowAuto, 300*time.Microsecond)
 	time.Sleep(5 * time.Second)
 	interests := make([]*siteInterest, gateways)
 	for n, g := range s.gateways {
 		g.card.SetFlush(flush)
-		g.store.State().Put("budget/spent", []byte(strconv.Itoa(spent)))
+		g.store.State().Put("budget/spent", []byte(strconv.FormatInt(spent, 10)))
 		interests[n] = &siteInterest{site: s, all: interests}
 		budget := ingest.NewBudget(g.store, dailyBudget, func() int { return gateways })
 		g.acc.Close()

@@ -398,6 +398,7 @@ func (s *modelSession) join() {
 	time.Sleep(time.Nanosecond) // a real clock tells what was published before
 	s.mu.Lock()
 	s.state, s.hasRejected = map[string]*published{}, false
+	s.connectedAfter = len(s.m.all)
 	s.subscribedAfter = len(s.m.all)
 	maps.DeleteFunc(s.last, func(o order, _ int) bool { return o.mayGoAhead })
 	s.mu.Unlock()
@@ -411,7 +412,6 @@ func (s *modelSession) join() {
 	s.reader.RestoreStarts(s.starts)
 	s.reader.Restored()
 	s.setCapacity(s.m.rng.IntN(8))
-	s.connectedAfter = len(s.m.all)
 }
 
 func (m *model) step() {
@@ -429,7 +429,7 @@ func (m *model) step() {
 	case n < 60:
 		m.commit(o, partition, 1+m.rng.IntN(6))
 	case n < 61 && m.hasFailures:
-		m.lose(partition)
+		m.change(func() { m.lose(partition) })
 	case n < 63 && m.hasFailures && o != m.origins[0]:
 		m.tracef("gateway %d is disconnected", o.id)
 		o.disconnect()
