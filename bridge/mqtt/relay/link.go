@@ -83,16 +83,21 @@ func (l *link) open() {
 func (l *link) fail() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, live := range l.queue {
-		if live.Message != nil && live.Number == 0 {
-			l.relay.cfg.Missed.Inc()
-		}
-	}
+	l.countMissed(l.queue)
 	l.isOpen = false
 	l.epoch++
 	l.queue = nil
 	l.bytes = 0
 	chans.IsReady(l.added)
+}
+
+// countMissed counts the messages that were not sent, and that the log can't supply.
+func (l *link) countMissed(unsent []record.Live) {
+	for _, live := range unsent {
+		if live.Message != nil && live.Number == 0 {
+			l.relay.cfg.Missed.Inc()
+		}
+	}
 }
 
 // run sends messages until ctx is canceled. It connects only when there is one.
@@ -130,6 +135,7 @@ func (l *link) write(ctx context.Context, conn net.Conn) {
 	for ok := true; ok; ok = chans.Await(ctx, l.added) == nil {
 		all := l.take(spare)
 		if conn.SetWriteDeadline(time.Now().Add(writeTimeout)) != nil || out.write(all) != nil {
+			l.countMissed(all)
 			return
 		}
 		clear(all)

@@ -267,6 +267,22 @@ func TestMessagesFollowThoseOfAFailedConnection(t *testing.T) {
 	<-subscriber.disconnected // without waiting for TCP
 }
 
+// Of the messages in a write that fails, only those without a record are missed.
+func TestFailedWriteIsCounted(t *testing.T) {
+	g := newGateway(t)
+	l := g.linkTo("b")
+	l.open()
+	for number := range uint64(2) {
+		l.enqueue(record.Live{Message: &record.Message{Topic: "a"}, Number: number}, 0)
+	}
+	conn, far := net.Pipe()
+	far.Close()
+	l.write(t.Context(), conn)
+	if got := g.cfg.Missed.Get(); got != 1 {
+		t.Errorf("%d messages are counted as missed, want 1", got)
+	}
+}
+
 func TestUncommittedValue(t *testing.T) {
 	_, all := newSite(t, "publisher", "subscriber")
 	publisher, subscriber := all[0], all[1]
