@@ -62,6 +62,10 @@ type Config struct {
 	// is nil, they are sent as stored.
 	CodecFor func(stream string) metadata.Codec
 
+	// TimeFor returns the JSON pointer at which a stream's payloads have the time for their records, or "" if those keep
+	// their time of arrival. It is called for each batch, and may be nil. See devicetimes.go.
+	TimeFor func(stream string) string
+
 	// Linger is the minimum interval between small requests, with the exceptions in linger.go. If it is 0, only
 	// records that are already in the backlog are merged.
 	Linger time.Duration
@@ -107,6 +111,9 @@ func (c Config) withDefaults() Config {
 	}
 	if c.CodecFor == nil {
 		c.CodecFor = func(string) metadata.Codec { return metadata.CodecNone }
+	}
+	if c.TimeFor == nil {
+		c.TimeFor = func(string) string { return "" }
 	}
 	if c.OnPossibleDuplicates == nil {
 		c.OnPossibleDuplicates = func(status.InDoubtRange) {}

@@ -194,7 +194,8 @@ type ProducerState struct {
 type Sender interface {
 	// Send starts sending the batch b, whose header is h and whose first record has the given sequence
 	// number. The sender owns b until it calls done. If records were skipped, h covers their offsets too,
-	// whereas b numbers its records consecutively; see [Cursor.NextSent].
+	// whereas b numbers its records consecutively; see [Cursor.NextSent]. h.BaseTimestamp is the lowest timestamp
+	// that b is known to have, which need not be that of its first record.
 	//
 	// done is called exactly once per batch, in the order of the Send calls, from any goroutine. It must not
 	// block. A non-nil err can be classified with [KindOf]. upstreamOffset is the upstream offset after the

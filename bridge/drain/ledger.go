@@ -216,7 +216,7 @@ func Ledger(stored []byte, log Log, drained int64, present Cluster) (status.Ledg
 	for _, f := range append(r.Older, r.Live) {
 		r.Ledger.omitMasked(f, min(max(f.Position, drained), f.Mask.To))
 	}
-	l := status.Ledger{Log: record.LogName(log.Partition(), r.Seeds.Log), Drained: drained,
+	l := status.Ledger{Log: record.LogName(log.Partition(), r.Seeds.Log), Drained: drained, Backdated: r.Backdated > 0,
 		Destinations: r.Ledger.Destinations, Omissions: r.Ledger.Omissions, LeftBehind: r.Ledger.leftBehind(present, log, drained)}
 	epoch, end := log.EndOffsetForEpoch(math.MaxInt32)
 	for epoch >= max(0, r.Seeds.All[0].Since) && len(l.Branches) < maxBranches { // earlier ones may have been sent under other names

@@ -360,7 +360,7 @@ func (l *lookup) isForgottenTooSoon(ctx context.Context, r *flowState) bool {
 		return false
 	}
 	last, ok := l.recordAt(ctx, r.Mask.sentBefore(r.Position))
-	return ok && l.isRecent(last.earliest)
+	return ok && l.isRecent(l.earliestSent(&last))
 }
 
 // isDeletedByRetention reports whether upstream retention, which has passed r.UpstreamOffset, explains why there is
@@ -371,12 +371,13 @@ func (l *lookup) isDeletedByRetention(ctx context.Context, r *flowState) (bool, 
 	if r.Horizon <= l.start || l.cannotIdentifyBatches() {
 		return true, nil
 	}
-	offset := r.Mask.sentBefore(r.Position)
-	if last, ok := l.recordAt(ctx, offset); !ok || l.isRecent(last.earliest) {
+	// This goes by the time of arrival, since a device's earlier time would make a loss look like retention.
+	last, ok := l.recordAt(ctx, r.Mask.sentBefore(r.Position))
+	if !ok || l.isRecent(last.earliest) {
 		return false, ctx.Err() // its producer is not known to have expired
 	}
 	// If the log still starts with an older record, retention can't have reached this one.
-	_, truncated, err := l.scanFloor(ctx, offset)
+	_, truncated, err := l.floorAt(ctx, last.earliest)
 	return truncated, err
 }
 
@@ -443,11 +444,12 @@ func (l *lookup) searchInDoubt(ctx context.Context, found *lookupResult, d doubt
 	// A lease shows that the records were sent as old ones, whose producer the upstream forgets at once.
 	recent := hasFirst && !hasLease && l.isRecent(first.Timestamp)
 	unsent := !found.InDoubt && !d.knownSent // unless the disk was restored from an image
-	// Had a copy of the disk sent them, the upstream would still list the producer. This spares most restarts a scan.
-	if recent && unsent && l.listsProducerAsOldAs(first.Timestamp) {
+	// Had a copy of the disk sent them, the upstream would still list the producer, unless a device's time has made it
+	// expire. This spares most restarts a scan.
+	if isListable := recent && !l.hasDeviceTimes(); isListable && unsent && l.listsProducerAsOldAs(first.Timestamp) {
 		return l.moveToEnd(ctx, found)
 	}
-	recent = recent && (unsent || l.isRecent(first.earliest)) // the producer expires by the timestamp that was sent
+	recent = recent && (unsent || l.isRecent(l.earliestSent(&first))) // the producer expires by the timestamp that was sent
 	if err := l.readBounds(ctx); err != nil {
 		return err
 	}
@@ -459,6 +461,13 @@ func (l *lookup) searchInDoubt(ctx context.Context, found *lookupResult, d doubt
 		floor, _, err := l.scanFloor(ctx, next)
 		if err != nil {
 			return err
+		}
+		if l.hasDeviceTimes() && floor < from {
+			end, err := l.endOfPreviousRange(ctx, found.From)
+			if err != nil {
+				return err
+			}
+			floor = max(floor, end)
 		}
 		from = min(from, floor)
 	}
@@ -600,7 +609,7 @@ func (l *lookup) reportUnknown(found *lookupResult, end int64) {
 // storedRecord is a record from the log.
 type storedRecord struct {
 	batch.Record
-	// earliest is the lowest timestamp that the record may have been sent with. If its clock was not set, it may
+	// earliest is the lowest time of arrival that the record may have been sent with. If its clock was not set, it may
 	// have been sent uncorrected, or with an earlier estimate of the boot time.
 	earliest int64
 }

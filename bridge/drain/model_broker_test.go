@@ -15,8 +15,9 @@ import (
 
 // broker simulates the leader of a Kafka partition, including its sequence number checks.
 type broker struct {
-	logf   func(format string, args ...any)
-	quirks quirks
+	logf    func(format string, args ...any)
+	quirks  quirks
+	devices *devices // see siteLog
 
 	mu  sync.Mutex
 	log []brokerBatch
@@ -148,7 +149,11 @@ func (br *broker) produce(id int64, r *request) (int64, error) {
 	if a.first != want {
 		return -1, &Error{Kind: OutOfSequence, Reason: "OUT_OF_ORDER_SEQUENCE_NUMBER", Err: fmt.Errorf("id %d: sequence %d, want %d", id, a.first, want)}
 	}
-	return br.append(a, int64(len(a.records))).end, nil
+	a = br.append(a, int64(len(a.records)))
+	if br.devices != nil && br.devices.expiresAtOnce {
+		br.expire()
+	}
+	return a.end, nil
 }
 
 // expire expires producers by the age of their last record. Kafka does this every 10 minutes, even while they

@@ -4,10 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"strconv"
 	"time"
 
-	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -88,14 +86,10 @@ func (br *broker) check(b []byte, h *batch.Header) (all []recordID, err error) {
 			}
 			return nil, e
 		}
-		own := strconv.FormatInt(r.Timestamp, 10)
-		for _, header := range r.Headers {
-			if header.Key == record.HeaderTime {
-				own = string(header.Value)
+		if at, found := br.brokerLimits.stored[i]; found {
+			if wrong := br.devices.checkTimes(&r, at); wrong != "" {
+				br.violations = append(br.violations, fmt.Sprintf("record %+v arrived with %s", i, wrong))
 			}
-		}
-		if at, found := br.brokerLimits.stored[i]; found && own != strconv.FormatInt(at, 10) {
-			br.violations = append(br.violations, fmt.Sprintf("record %+v arrived with time %s, want %d", i, own, at))
 		}
 		all = append(all, i)
 	}

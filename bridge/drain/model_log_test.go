@@ -27,6 +27,7 @@ func (i recordID) value() []byte {
 }
 
 func parseRecordID(value []byte) recordID {
+	value = value[len(value)-len(recordID{}.value()):] // see devices.payload
 	return recordID{int32(binary.BigEndian.Uint32(value)), int64(binary.BigEndian.Uint64(value[4:]))}
 }
 
@@ -41,6 +42,8 @@ type siteLog struct {
 	forks   []historyFork // where each history after the first one starts
 	deleted *logBatch     // the last batch before start, whose epoch the log still knows; may be nil
 	views   []*view
+
+	devices *devices // nil if the payloads have no time
 
 	keepsUndrained bool // retention deletes drained records, and no others
 }
@@ -84,8 +87,10 @@ func (s *siteLog) append(t *testing.T, records int, timestamp int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	b := batch.NewBuilder([]metadata.Codec{metadata.CodecNone, metadata.CodecSnappy}[s.end%2]) // see brokerLimits.traits
+	s.devices.publish(recordID{s.history, s.end}, records, timestamp)
 	for i := range records {
-		if _, err := b.Append(&batch.Record{Timestamp: timestamp, Key: modelTopic(s.end + int64(i)), Value: recordID{s.history, s.end + int64(i)}.value()}); err != nil {
+		r := recordID{s.history, s.end + int64(i)}
+		if _, err := b.Append(&batch.Record{Timestamp: timestamp, Key: modelTopic(r.offset), Value: s.devices.payload(r)}); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -196,6 +196,9 @@ func (s *simulation) countBounds(kinds omissionKinds, seen map[recordID]int) (le
 			continue
 		}
 		most += s.recounts(r)
+		if s.isCountedAfterResend(r, kinds) {
+			most++
+		}
 		if s.mayBeOmitted(r, seen) {
 			most++
 		}
@@ -261,6 +264,17 @@ func (s *simulation) recounts(r recordID) int64 {
 		return int64(s.broker.losses - before)
 	}
 	return 0
+}
+
+// isCountedAfterResend reports whether a skipped record may count once more among kinds (skipped): a filter selects it, and
+// its range was resent as unknown. Or it was skipped by offset, sent to a recreated topic, and dead-lettered there.
+func (s *simulation) isCountedAfterResend(r recordID, kinds omissionKinds) bool {
+	if _, isFiltered := s.causes.filteredAt[r]; isFiltered {
+		return s.reported[r] && kinds&asSkipped != 0
+	}
+	const both = asSkipped | asDeadLetter
+	wasResent := s.causes.skipped[r] && s.broker.topics > 0
+	return wasResent && kinds&both == both && s.deadLetters()[r]
 }
 
 // An exception must not hide a fault that concerns other records of the same run.

@@ -154,7 +154,7 @@ func (r modelReader) Record(_ context.Context, offset int64) (batch.Record, erro
 		}
 		if a := br.readable(offset)[0]; a.records != nil {
 			id := a.records[offset-a.base]
-			return batch.Record{Key: modelTopic(id.offset), Value: id.value()}, nil
+			return batch.Record{Key: modelTopic(id.offset), Value: br.devices.payload(id)}, nil
 		}
 		return batch.Record{Value: []byte("of another site")}, nil
 	})

@@ -179,6 +179,7 @@ func (s *simulation) run() error {
 			s.stepFilter()
 			s.settle()
 		}
+		s.stepDevices()
 		if s.current() == nil && s.rng.IntN(3) > 0 {
 			s.restart()
 		}
@@ -371,8 +372,8 @@ func (s *simulation) stepTakeover() {
 	s.log.mu.Lock()
 	s.log.epoch++
 	s.log.mu.Unlock()
-	if s.plan.retention || s.plan.skips {
-		s.end(n, true) // stale-drainer: it would never learn of a gap
+	if s.plan.retention || s.plan.skips || s.log.devices.areIgnoredBy(n) {
+		s.end(n, true) // stale-drainer: it would never learn of a gap, or that its successor uses devices' times
 	}
 	s.restart()
 }

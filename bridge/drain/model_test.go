@@ -319,6 +319,7 @@ func (s *simulation) startWithLimit(limit int64) {
 	n.view.hidesEnd = s.mutants.earlySplit
 	cfg := Config{Sink: n.sink, State: n, DLQ: n, AddsIDs: true, Order: s.order, Logger: slog.New(slog.DiscardHandler), CutOff: n.isFenced, OnPossibleDuplicates: n.onPossibleDuplicates}
 	cfg.NextDeadLetter, n.queued = s.letters.next, s.deadLetters()
+	cfg.TimeFor = s.broker.devices.timeFor()
 	if modelLog {
 		cfg.Logger = slog.New(slog.NewTextHandler(s, nil)).With("gateway", s.started)
 	}
@@ -462,13 +463,18 @@ func (s *simulation) busySenders() (busy []*modelSender) {
 // is set, each seed runs twice and must behave identically.
 func TestModel(t *testing.T) {
 	from, to := modelSeeds(t)
+	t.Run("time of arrival", func(t *testing.T) { runSeeds(t, from, to) })
+	t.Run("device times", func(t *testing.T) { runSeeds(t, from, from+(to-from+2)/3, withRandomDevices) }) // these take longer
+}
+
+func runSeeds(t *testing.T, from, to int, options ...func(*simulation)) {
 	var withReports, withDuplicates int
 	for seed := from; seed < to; seed++ {
-		s, err := model(t, seed, mutants{})
+		s, err := model(t, seed, mutants{}, options...)
 		if err != nil {
-			t.Errorf("seed %d: %v\nto repeat it: CISTERN_DRAIN_SEEDS==%d DRAIN_LOG=1 go test -run 'TestModel$' ./bridge/drain", seed, err, seed)
+			t.Errorf("seed %d: %v\nto repeat it: CISTERN_DRAIN_SEEDS==%d DRAIN_LOG=1 go test -run '%s' ./bridge/drain", seed, err, seed, t.Name())
 		}
-		if os.Getenv("CISTERN_DRAIN_TWICE") != "" && !isRepeatable(t, seed, s.trace) {
+		if os.Getenv("CISTERN_DRAIN_TWICE") != "" && !isRepeatable(t, seed, s.trace, options) {
 			t.Errorf("seed %d: its runs differ", seed)
 		}
 		withReports += min(1, len(s.reported))
@@ -507,11 +513,23 @@ func TestRegressionSeeds(t *testing.T) {
 	}
 }
 
+func TestRegressionSeedsWithDeviceTimes(t *testing.T) {
+	for name, seed := range map[string]int{
+		"a dead letter in a merged range is counted once": 5793,
+		"a filter's range is resent as unknown":           536,
+		"a skipped record becomes a dead letter":          574,
+	} {
+		if _, err := model(t, seed, mutants{}, withRandomDevices); err != nil {
+			t.Errorf("%s, seed %d: %v", name, seed, err)
+		}
+	}
+}
+
 // isRepeatable reports whether a seed produces the same trace again. On a busy host, about one run in 10,000 differs because
 // a goroutine was preempted, which no seed controls. A cause in the code, such as the order of a map, shows again in ten more runs.
-func isRepeatable(t *testing.T, seed int, first uint64) bool {
+func isRepeatable(t *testing.T, seed int, first uint64, options []func(*simulation)) bool {
 	trace := func() uint64 {
-		s, _ := model(t, seed, mutants{})
+		s, _ := model(t, seed, mutants{}, options...)
 		return s.trace
 	}
 	if trace() == first {
@@ -576,10 +594,13 @@ func TestMutants(t *testing.T) {
 }
 
 // model runs one seed. Each seed gets its own synctest bubble, so that it always starts at the same time.
-func model(t *testing.T, seed int, m mutants) (s *simulation, err error) {
+func model(t *testing.T, seed int, m mutants, options ...func(*simulation)) (s *simulation, err error) {
 	synctest.Test(t, func(t *testing.T) {
 		cryptotest.SetGlobalRandom(t, uint64(seed)) // a standalone gateway's record IDs are random, and affect the size of a batch
 		s = newSimulation(t, uint64(seed), m)
+		for _, apply := range options {
+			apply(s)
+		}
 		s.logf("plan %+v, broker %+v, producers expire after %s, order %d", s.plan, s.broker.quirks, s.broker.producerTTL, s.order)
 		if m == (mutants{}) { // a panic would abort the other seeds too
 			defer invariant.Catch(func(_ invariant.Rule, text string) { t.Errorf("seed %d: %s", seed, text) })()

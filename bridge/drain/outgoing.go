@@ -1,6 +1,7 @@
 package drain
 
 import (
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"math"
@@ -15,19 +16,21 @@ import (
 
 // outBatch is an outgoing batch that has been built and is ready to send.
 type outBatch struct {
-	bytes      []byte
-	header     batch.Header  // header of bytes
-	stored     batch.Header  // header of the first stored batch it was built from
-	oldest     int64         // lowest MaxTimestamp of its stored batches, as sent
-	merge      rebatch.Merge // the limits it was built with
-	hasTimes   bool          // it was built with rebatch.Options.OriginalTime
-	full       bool          // it had no space for more records
-	used       int           // bytes of the chunk that no later batch needs
-	timeStats  rebatch.TimeStats
-	stampedAt  int64         // the timestamp given to its restamped records
-	builtAt    time.Time     // according to Config.Now
-	clockAhead time.Duration // Traits.ClockAhead when it was built
-	memory     *chunk        // the chunk that holds bytes
+	bytes       []byte
+	header      batch.Header  // header of bytes
+	stored      batch.Header  // header of the first stored batch it was built from
+	oldest      int64         // lowest MaxTimestamp of its stored batches, as sent
+	merge       rebatch.Merge // the limits it was built with
+	hasTimes    bool          // it was built with rebatch.Options.OriginalTime
+	full        bool          // it had no space for more records
+	used        int           // bytes of the chunk that no later batch needs
+	timeStats   rebatch.TimeStats
+	pointer     jsontext.Pointer // rebatch.Options.DeviceTime
+	deviceTimes rebatch.DeviceTimeStats
+	stampedAt   int64         // the timestamp given to its restamped records
+	builtAt     time.Time     // according to Config.Now
+	clockAhead  time.Duration // Traits.ClockAhead when it was built
+	memory      *chunk        // the chunk that holds bytes
 }
 
 // lateAfter is how long a built batch may wait before its timestamps are checked again.
@@ -46,9 +49,18 @@ func (a *attempt) isLate() bool {
 // isDeleted reports whether retention has deleted the next record. It must then not be sent, even if it has been read.
 func (a *attempt) isDeleted() bool { return a.next < a.log.StartOffset() }
 
+// reservedAgeDivisor keeps 1/reservedAgeDivisor of a topic's age limit free of devices' times. Otherwise a device could
+// choose one that has Kafka delete a new record seconds after it has arrived.
+const reservedAgeDivisor = 8
+
 // acceptedTimes returns the range of timestamps that can currently be sent unchanged.
 func (a *attempt) acceptedTimes() rebatch.Times {
-	return a.timeLimits.accepted(a.upstreamTime(), &a.traits)
+	now := a.upstreamTime()
+	t := a.timeLimits.accepted(now, &a.traits)
+	if age := a.traits.Times.MaxAge; age > 0 && a.timePointer() != "" {
+		t.Oldest = max(t.Oldest, now.Add(age/reservedAgeDivisor-age).UnixMilli())
+	}
+	return t
 }
 
 // errReadAgain tells prepare to read the log again.
@@ -110,6 +122,7 @@ func (a *attempt) options() rebatch.Options {
 	o.Codecs = a.traits.Codecs
 	o.Uncompressed = a.traits.Unbatched
 	o.StreamCodec = a.d.cfg.CodecFor(a.log.Partition().Stream)
+	o.DeviceTime = a.timePointer()
 	o.Times = a.acceptedTimes()
 	if !a.cursor.Mask.IsZero() {
 		o.Skips = a.cursor.Mask.skips
@@ -172,7 +185,8 @@ func (a *attempt) buildFromChunk(h *batch.Header) (bool, error) {
 		return a.handleDamage(err)
 	}
 	a.ready = &outBatch{bytes: out.Bytes, header: out.Header, stored: *h, merge: o.Merge, hasTimes: o.OriginalTime, full: full, used: out.Used,
-		timeStats: out.TimeStats, stampedAt: o.Times.Now, builtAt: a.d.cfg.Now(), clockAhead: a.traits.ClockAhead, memory: c}
+		timeStats: out.TimeStats, pointer: o.DeviceTime, deviceTimes: out.DeviceTimes,
+		stampedAt: o.Times.Now, builtAt: a.d.cfg.Now(), clockAhead: a.traits.ClockAhead, memory: c}
 	if out.Copied { // charged without waiting, so each flow may exceed the budget by one batch
 		a.ready.memory = &chunk{buf: out.Bytes, ticket: a.d.budget.charge(cap(out.Bytes)), pool: &a.d.pool}
 	}
@@ -183,7 +197,9 @@ func (a *attempt) buildFromChunk(h *batch.Header) (bool, error) {
 		a.noteOmission(status.OmittedID, a.next, a.next+1)
 		a.durable = identity{} // so that this is stored before the record is sent
 	}
-	next := min(a.cursor.NextSent(out.Header.NextOffset()), a.end) // a position is never on a skipped record
+	a.noteBackdated(out.DeviceTimes.Backdated)
+	a.ready.header.BaseTimestamp = min(out.Header.BaseTimestamp, out.TimeStats.Earliest) // see Sender.Send
+	next := min(a.cursor.NextSent(out.Header.NextOffset()), a.end)                       // a position is never on a skipped record
 	a.ready.header.LastOffsetDelta = int32(next - a.next - 1)
 	merged := out.Header.NextOffset() > h.NextOffset()
 	a.sizing.measure(out.Bytes, merged)

@@ -69,6 +69,7 @@ type partition struct {
 	fork       *fork                  // part of the checkpoint
 	lastAcked  ackedRange             // part of the checkpoint
 	unknownEnd int64                  // part of the checkpoint
+	backdated  int64                  // part of the checkpoint
 	lostFrom   int64                  // first offset lost upstream, until its range is stored; otherwise math.MaxInt64
 	lastCheck  int64                  // Drainer.requestedChecks at the last upstream check; -1 before the first
 	putFailed  bool                   // the last PutSync failed, so the stored checkpoint may be old or new
@@ -76,6 +77,8 @@ type partition struct {
 	times      status.TimestampPolicy // part of the checkpoint
 	running    bool
 	growth     growthTracker
+
+	ignoredTimes ignoredTimes
 }
 
 func newPartition(d *Drainer, log Log, session ProducerSession) (*partition, error) {
@@ -131,6 +134,7 @@ func (p *partition) load() error {
 	p.filters = r.Filters
 	p.ledger = r.Ledger
 	p.unknownEnd = r.UnknownEnd
+	p.backdated = r.Backdated
 	p.live = newFlow(p, Live, r.Live)
 	p.live.end = math.MaxInt64
 	p.live.updateView() // the status depends on end
@@ -150,7 +154,8 @@ func (p *partition) load() error {
 // checkpoint returns the partition's current checkpoint. The caller holds p.mu.
 func (p *partition) checkpoint() *checkpoint {
 	r := &checkpoint{Version: checkpointVersion, Seeds: p.seeds, Paused: p.paused, Filters: p.filters, Counts: p.counts, Ledger: p.ledger,
-		Live: p.live.stored, Drained: p.drained, Times: p.times, Fork: p.fork, LastAcked: p.lastAcked, Duplicates: p.duplicates, UnknownEnd: p.unknownEnd}
+		Live: p.live.stored, Drained: p.drained, Times: p.times, Fork: p.fork, LastAcked: p.lastAcked, Duplicates: p.duplicates,
+		UnknownEnd: p.unknownEnd, Backdated: p.backdated}
 	for _, f := range p.older {
 		r.Older = append(r.Older, f.stored)
 	}

@@ -355,11 +355,18 @@ func (l *lookup) scanFloor(ctx context.Context, offset int64) (floor int64, trun
 	if offset >= l.log.EndOffset() {
 		return l.end, false, nil
 	}
+	var earliest int64
+	if r, ok := l.recordAt(ctx, offset); ok && !l.isInFuture(r.earliest) {
+		earliest = l.earliestSent(&r)
+	}
+	return l.floorAt(ctx, earliest)
+}
+
+// floorAt is like scanFloor, for a record with the given timestamp, or 0 if that is unknown.
+func (l *lookup) floorAt(ctx context.Context, timestamp int64) (floor int64, truncated bool, err error) {
 	floor = l.start
-	r, ok := l.recordAt(ctx, offset)
-	inFuture := r.earliest > l.upstreamTime().Add(maxClockSkew).UnixMilli() // it may have been sent with an earlier timestamp
-	if ok && r.earliest > 0 && !inFuture {
-		switch at, err := l.up.Reader.OffsetForTime(ctx, r.earliest); {
+	if timestamp > 0 && !l.isInFuture(timestamp) {
+		switch at, err := l.up.Reader.OffsetForTime(ctx, timestamp); {
 		case err == nil:
 			floor = max(floor, min(at, l.end))
 		case !errors.Is(err, ErrUnavailable):
@@ -367,4 +374,9 @@ func (l *lookup) scanFloor(ctx context.Context, offset int64) (floor int64, trun
 		}
 	}
 	return floor, floor == l.start && l.start > 0, ctx.Err()
+}
+
+// isInFuture reports whether a timestamp is ahead of the upstream's clock. Its record may have been sent with an earlier one.
+func (l *lookup) isInFuture(timestamp int64) bool {
+	return timestamp > l.upstreamTime().Add(maxClockSkew).UnixMilli()
 }

@@ -3,6 +3,7 @@ package drain
 import (
 	"cmp"
 	"context"
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"slices"
@@ -340,6 +341,8 @@ type flow struct {
 	clockWait      clockWait
 	uncorrectedEnd int64 // offset after the last record that countUncorrected has reported
 
+	storedBackdated int64 // checkpoint.Backdated is at least this high by the time that the flow sends a batch
+
 	// Copies for other goroutines, guarded by partition.mu. They lag behind cursor until the owner calls
 	// flow.updateView and flow.store.
 	view   flowView  // for the status
@@ -625,6 +628,8 @@ type attempt struct {
 	wake         *time.Timer // wakes run so that it tries to send again
 	unsaved      int         // batches acknowledged since the last save
 
+	ackedTimestamp int64 // MaxTimestamp of the last batch that was acknowledged; see checkBackdated
+
 	flushTo int64 // at a shutdown, the end of the records that are still to be sent; otherwise 0
 
 	checked  int64           // the Drainer.requestedChecks that the lookup covered
@@ -640,6 +645,8 @@ type inFlightBatch struct {
 	uncorrected bool // see attempt.isUncorrected
 	sentAt      time.Time
 	timeStats   rebatch.TimeStats
+	pointer     jsontext.Pointer // see outBatch
+	deviceTimes rebatch.DeviceTimeStats
 	stampedAt   int64         // see outBatch
 	clockAhead  time.Duration // see outBatch
 	memory      *chunk
@@ -811,6 +818,9 @@ func (a *attempt) fill() error {
 		if ok, err := a.checkBacklog(); !ok || err != nil {
 			return err
 		}
+		if ok, err := a.checkBackdated(); !ok || err != nil {
+			return err
+		}
 		if !a.limiterAllows() {
 			return nil
 		}
@@ -882,6 +892,8 @@ func (a *attempt) send() {
 		uncorrected: a.isUncorrected(&p.stored),
 		sentAt:      time.Now(),
 		timeStats:   p.timeStats,
+		pointer:     p.pointer,
+		deviceTimes: p.deviceTimes,
 		stampedAt:   p.stampedAt,
 		clockAhead:  p.clockAhead,
 		memory:      p.memory,
@@ -956,10 +968,12 @@ func (a *attempt) acknowledge(f inFlightBatch, upstreamOffset int64) {
 	a.sizing.onAck()
 	a.unacked.dropBelow(f.next())
 	a.hasAck = true
+	a.ackedTimestamp = f.header.MaxTimestamp
 	a.backoff.Reset()
 	a.rejectedRun = rejectedRun{}
 	a.onAck()
 	a.countRestamped(&f)
+	a.countIgnored(f.pointer, &f.deviceTimes)
 	if a.unsaved == 0 { // later acknowledgments must not postpone the save
 		a.timer.Reset(SaveInterval)
 	}
@@ -1382,7 +1396,7 @@ func (a *attempt) deadLetter(b []byte, next int64, reason string, cause error) e
 		return &Error{Kind: Denied, Err: fmt.Errorf("the records at offsets %d to %d were rejected (%s) and can't be dead-lettered: %w", first, next-1, reason, err)}
 	}
 	a.logger.Error("records dead-lettered: the upstream will never accept them", "first", first, "last", next-1, "reason", reason, "error", cause)
-	return a.omitDeadLetters(next)
+	return a.omitDeadLetters(next, oneRange(next-first))
 }
 
 // checkDeadLetters reports whether the next record may be sent. If the dead-letter queue already has it, the cursor passes
@@ -1401,18 +1415,25 @@ func (a *attempt) checkDeadLetters() (maySend bool, err error) {
 	if err := a.checkLateRequests(); err != nil {
 		return false, err
 	}
-	return false, a.omitDeadLetters(min(a.queued.To, a.end))
+	next := min(a.queued.To, a.end)
+	a.mu.Lock()
+	uncounted := next - max(a.next, a.ledger.Passed) // the cursor passes records again when the upstream has lost the ones around them
+	a.mu.Unlock()
+	if uncounted <= 0 {
+		return false, a.omitDeadLetters(next, Tally{})
+	}
+	return false, a.omitDeadLetters(next, oneRange(uncounted))
 }
 
 // omitDeadLetters advances the cursor to next, past records that are in the dead-letter queue.
-func (a *attempt) omitDeadLetters(next int64) error {
+func (a *attempt) omitDeadLetters(next int64, counted Tally) error {
 	first := a.cursor.Position
 	after := a.cursor
 	for offset := first + 1; offset <= next; offset++ { // derive the same ID as a gateway that dead-letters them one by one
 		after = after.skipTo(offset)
 	}
 	a.noteOmission(status.OmittedDeadLettered, first, next)
-	return cmp.Or(a.omitRecords(after, Tallies{DeadLettered: oneRange(next - first)}), errOmitted)
+	return cmp.Or(a.omitRecords(after, Tallies{DeadLettered: counted}), errOmitted)
 }
 
 // omitMissing advances the cursor to offset to, past records that are no longer in the log.

@@ -49,7 +49,8 @@ const (
 	HeaderSnapshot = "cistern.snapshot" // "1" if an external broker retained the message before the gateway subscribed, so its age is unknown
 	HeaderReplayed = "cistern.replayed" // ID of the replay that resent the record upstream, or of the retry that admitted it late
 	HeaderID       = "cistern.id"       // log, branch and offset; see id.go
-	HeaderTime     = "cistern.time"     // when the record was stored, in Unix milliseconds
+	HeaderTime     = "cistern.time"     // the timestamp that the upstream may not have kept, in Unix milliseconds
+	HeaderArrival  = "cistern.arrival"  // when the record was stored, in Unix milliseconds, if its stream takes the time from the payload
 
 	HeaderUncorrected = "cistern.uncorrected" // "1" if the record has cistern.clock, and its true time was unknown when it was drained
 )

@@ -1,6 +1,8 @@
 package status
 
 import (
+	"cmp"
+	"strings"
 	"time"
 
 	"cistern/gossip/metadata"
@@ -20,12 +22,13 @@ type PartitionDrain struct {
 	Lag        int64                `json:"-"`                     // records still to be sent, across all flows
 	LagIsBound bool                 `json:"-"`                     // the previous drainer may have sent some of them, and there has been no lookup yet
 
-	DeadLettered int64 `json:"records_dead_lettered"`       // rejected by the upstream, or damaged
-	Missed       int64 `json:"records_missed,omitempty"`    // deleted or lost before they were sent
-	Skipped      int64 `json:"records_skipped,omitempty"`   // skipped by an operator
-	Restamped    int64 `json:"records_restamped,omitempty"` // given a new timestamp upstream, with the original in a header
-	Abandoned    int64 `json:"records_abandoned,omitempty"` // stored upstream but lost locally, for example in an unclean election
-	Resent       int64 `json:"batches_resent,omitempty"`    // since the drain started
+	DeadLettered int64 `json:"records_dead_lettered"`          // rejected by the upstream, or damaged
+	Missed       int64 `json:"records_missed,omitempty"`       // deleted or lost before they were sent
+	Skipped      int64 `json:"records_skipped,omitempty"`      // skipped by an operator
+	Restamped    int64 `json:"records_restamped,omitempty"`    // given a new timestamp upstream, with the original in a header
+	Abandoned    int64 `json:"records_abandoned,omitempty"`    // stored upstream but lost locally, for example in an unclean election
+	TimeIgnored  int64 `json:"records_time_ignored,omitempty"` // sent with their time of arrival, since the payload had no usable one
+	Resent       int64 `json:"batches_resent,omitempty"`       // since the drain started
 
 	Behind *BacklogGrowth `json:"falling_behind,omitempty"` // nil unless the backlog keeps growing
 
@@ -137,6 +140,32 @@ type RestampedCounts struct {
 	Records int64 `json:"records" msgpack:"n"`
 	// Streams holds the counts for the first 20 affected streams.
 	Streams map[string]int64 `json:"streams" msgpack:"s"`
+}
+
+// IgnoredTimes describes the records of a stream that were sent with their time of arrival, because their payloads
+// had no usable time.
+type IgnoredTimes struct {
+	Stream  string       `json:"stream"`
+	Pointer string       `json:"pointer"` // the stream's option time
+	Records int64        `json:"records"`
+	Problem string       `json:"problem"`           // what is wrong with the payload of a recent one, such as "has no such field"
+	Example *TimeExample `json:"example,omitempty"` // that record; nil for a client that may not read all topics
+}
+
+// TimeExample is an excerpt of a message whose time could not be used. A device has chosen all of its texts.
+type TimeExample struct {
+	Topic   string `json:"topic"`
+	Payload string `json:"payload"`
+	Value   string `json:"value,omitempty"` // the JSON value that the pointer leads to
+}
+
+// String returns the example for an operator to read. It must be escaped before it is printed to a terminal.
+func (e *TimeExample) String() string {
+	payload := cmp.Or(e.Payload, "(empty)")
+	if !strings.Contains(payload, e.Value) { // the excerpt ends before it
+		payload += " with the time " + e.Value
+	}
+	return e.Topic + " " + payload
 }
 
 // InDoubtList lists the ranges that a gateway has sent without an exactly-once guarantee. It is emptied

@@ -10,6 +10,8 @@ type Ledger struct {
 	Drained  int64     `json:"drained"`
 	Last     time.Time `json:"last,omitzero"`   // the record before Drained was stored by then; zero if unknown
 	Stale    bool      `json:"stale,omitempty"` // another gateway drains the log, and has passed Drained
+	// Backdated is true if some records have a device's time as their timestamp, which precedes their arrival.
+	Backdated bool `json:"backdated,omitempty"`
 
 	Branches     []Branch      `json:"branches,omitempty"`     // the last few below Drained, newest first
 	Destinations []Destination `json:"destinations,omitempty"` // the last few, oldest first; they may overlap

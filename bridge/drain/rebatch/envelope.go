@@ -29,16 +29,16 @@ type envelopes struct {
 	record []byte
 }
 
-// wrap returns r with its value wrapped in an envelope. The result is valid until the next call. A null value
-// stays null, because it is a tombstone in a compacted topic.
-func (e *envelopes) wrap(r *batch.Raw, hasTime bool) (wrapped batch.Raw) {
+// wrap returns r with its value wrapped in an envelope that has the given time. The result is valid until the next call.
+// A null value stays null, because it is a tombstone in a compacted topic.
+func (e *envelopes) wrap(r *batch.Raw, unixMilli int64, isCorrect bool) (wrapped batch.Raw) {
 	_, value := r.Fields()
 	if value == nil {
 		return *r
 	}
 	site, _ := r.Header(record.HeaderSite)
-	v := envelope{Topic: string(record.RawTopic(r)), Time: time.UnixMilli(r.Timestamp).UTC().Format(timeLayout), Site: string(site)}
-	if !hasTime {
+	v := envelope{Topic: string(record.RawTopic(r)), Time: time.UnixMilli(unixMilli).UTC().Format(timeLayout), Site: string(site)}
+	if !isCorrect {
 		v.Clock = "unset"
 	}
 	switch {

@@ -37,14 +37,18 @@ type worker struct {
 	builder batch.Builder
 	first   int64  // offset of the first record
 	maxSize int    // size limit of the batch before compression
-	hasTime bool   // the records' timestamps are correct
+	hasTime bool   // the records' stored timestamps are correct
 	out     []byte // the finished batch
 
-	originalTimes []int64 // the stored timestamp of each record that was added to builder
+	// The original time of a record is its stored timestamp, or the device's time that has replaced it.
+	original      int64   // that of raw
+	isCorrect     bool    // original does not come from a clock that was not set
+	originalTimes []int64 // that of each record that was added to builder
+	deviceTimes   deviceTimes
 
-	extra    [3]batch.RecordHeader
-	id, time []byte // their values
-	idPrefix string // the same for all records, since they have one leader epoch
+	extra             [4]batch.RecordHeader
+	id, time, arrival []byte // their values
+	idPrefix          string // the same for all records, since they have one leader epoch
 
 	envelopes envelopes
 }
@@ -76,6 +80,7 @@ func (ws *workers) put(w *worker) {
 	if w.originalTimes = w.originalTimes[:0]; cap(w.originalTimes) > 2*MaxRecords {
 		w.originalTimes = nil
 	}
+	w.deviceTimes.reset()
 	if cap(w.envelopes.record) > maxRetainedBytes {
 		w.envelopes = envelopes{}
 	}
@@ -124,6 +129,7 @@ func (s *Shaper) rebuild(run, scratch []byte, n int, first *batch.Header, needed
 	end := o.endOf(&h)
 	out, err := copyWithHeader(scratch, w.out, shiftTimestamps(&h, 0), usedBytes(run, end), w.timeStats(&o.Times))
 	out.Header.LastOffsetDelta = int32(end - from - 1)
+	out.DeviceTimes = w.deviceTimes.stats(w.originalTimes[:w.builder.Count()], &o.Times)
 	return out, err
 }
 
@@ -228,14 +234,31 @@ func (w *worker) add(b []byte, h *batch.Header, o *Options) (whole bool, err err
 		if w.raw.Offset < o.From || o.skips(w.raw.Offset) {
 			continue
 		}
+		w.setOriginalTime(o)
 		if !w.append(o) {
 			if before > 0 {
 				w.builder.Truncate(before)
 			}
 			return false, nil
 		}
-		w.originalTimes = append(w.originalTimes, w.raw.Timestamp)
+		w.originalTimes = append(w.originalTimes, w.original)
 	}
+}
+
+// setOriginalTime determines the original time of the record in w.raw.
+func (w *worker) setOriginalTime(o *Options) {
+	w.original = w.raw.Timestamp
+	w.isCorrect = w.hasTime
+	if o.DeviceTime == "" {
+		return
+	}
+	var now int64
+	if !w.hasTime { // next to a clock that is behind, every correct time would seem to be in the future
+		now = o.Times.Now
+	}
+	original, isFromDevice := w.deviceTimes.read(&w.raw, o.DeviceTime, now)
+	w.original = original
+	w.isCorrect = w.hasTime || isFromDevice
 }
 
 // append adds the record in w.raw and reports whether it fit. The first record always fits.
@@ -243,9 +266,9 @@ func (w *worker) append(o *Options) bool {
 	record := w.raw
 	bare := w.raw
 	if o.Envelope {
-		record = w.envelopes.wrap(&w.raw, w.hasTime)
+		record = w.envelopes.wrap(&w.raw, w.original, w.isCorrect)
 	}
-	record.Timestamp = o.Times.Sent(w.raw.Timestamp)
+	record.Timestamp = o.Times.Sent(w.original)
 	bare.Timestamp = record.Timestamp
 	if w.builder.Count() > 0 {
 		return (o.MaxRecords == 0 || w.raw.Offset-w.first < int64(o.MaxRecords)) && w.builder.AppendRaw(&record, w.headers(o), w.maxSize)
@@ -264,9 +287,13 @@ func (w *worker) headers(o *Options) []batch.RecordHeader {
 		w.id = record.AppendID(w.id[:0], w.idPrefix, w.raw.Offset)
 		all = append(all, batch.RecordHeader{Key: record.HeaderID, Value: w.id})
 	}
-	if o.addsTime(w.raw.Timestamp) && (w.hasTime || w.raw.Timestamp >= plausibleFrom) {
+	if o.DeviceTime != "" {
+		w.arrival = strconv.AppendInt(w.arrival[:0], w.raw.Timestamp, 10)
+		all = append(all, batch.RecordHeader{Key: record.HeaderArrival, Value: w.arrival})
+	}
+	if o.addsTime(w.original) && (w.isCorrect || w.original >= plausibleFrom) {
 		if _, has := w.raw.Header(record.HeaderTime); !has {
-			w.time = strconv.AppendInt(w.time[:0], w.raw.Timestamp, 10)
+			w.time = strconv.AppendInt(w.time[:0], w.original, 10)
 			all = append(all, batch.RecordHeader{Key: record.HeaderTime, Value: w.time})
 		}
 	}
@@ -297,7 +324,7 @@ func (w *worker) finish(codec metadata.Codec, level int, o *Options) (err error)
 		case codec != o.bestCodec() || level != batch.MaxLevel:
 			codec = o.bestCodec()
 			level = batch.MaxLevel
-		case o.IDs != nil || o.Uncorrected || o.addsTime(w.originalTimes[0]):
+		case o.addsHeaders() || o.addsTime(w.originalTimes[0]):
 			return errHeaders
 		default:
 			return nil

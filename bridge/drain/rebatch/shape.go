@@ -7,7 +7,7 @@
 //   - some of the records of a stored batch, if the upstream can't accept them all at once or already has the
 //     others
 //   - any of these with a different codec, extra headers on each record, each value wrapped in an envelope,
-//     or new timestamps for some records (see [Times])
+//     or new timestamps for some records (see [Options.DeviceTime] and [Times])
 //
 // [Shaper.Next] builds one outgoing batch. Batches that have to be decompressed are verified first:
 //
@@ -23,6 +23,7 @@ package rebatch
 
 import (
 	"cmp"
+	"encoding/json/jsontext"
 	"fmt"
 	"slices"
 
@@ -93,7 +94,10 @@ type Options struct {
 	Uncorrected bool
 	// Envelope wraps each value in a JSON object with its topic, time and site; see envelope.
 	Envelope bool
-	// Times determines which records keep their timestamps.
+	// DeviceTime is where a payload has the time that replaces its record's timestamp, or "". Every record then gets the
+	// header record.HeaderArrival. See package devicetime.
+	DeviceTime jsontext.Pointer
+	// Times determines which records keep their timestamps, or the times that have replaced them.
 	Times Times
 
 	omitsHeaders bool // the record is too large for added headers
@@ -101,8 +105,7 @@ type Options struct {
 
 // mustRebuild reports whether the records of a stored batch have to change, apart from their timestamps.
 func (o *Options) mustRebuild(h *batch.Header) bool {
-	addsHeaders := o.IDs != nil || o.OriginalTime || o.Uncorrected
-	if addsHeaders || o.Envelope || !o.supportsCodec(h.Codec()) {
+	if o.addsHeaders() || o.Envelope || !o.supportsCodec(h.Codec()) {
 		return true
 	}
 	for offset := h.BaseOffset; o.Skips != nil && offset < h.NextOffset(); offset++ {
@@ -114,6 +117,12 @@ func (o *Options) mustRebuild(h *batch.Header) bool {
 	tooManyRecords := o.MaxRecords > 0 && h.Count > o.MaxRecords
 	tooLarge := o.MaxBytes > 0 && h.Size() > o.MaxBytes
 	return startsInside || tooManyRecords || tooLarge
+}
+
+// addsHeaders reports whether every record gets a header.
+func (o *Options) addsHeaders() bool {
+	addsTimes := o.OriginalTime || o.DeviceTime != ""
+	return o.IDs != nil || o.Uncorrected || addsTimes
 }
 
 func (o *Options) skips(offset int64) bool { return o.Skips != nil && o.Skips(offset) }
@@ -165,6 +174,8 @@ type OutBatch struct {
 	Copied    bool         // Bytes is in scratch, or in a larger buffer if it did not fit
 	LacksID   bool         // it holds a single record, which is too large to take its ID
 	TimeStats TimeStats
+
+	DeviceTimes DeviceTimeStats
 }
 
 // DamageError reports a damaged batch, whose checksum is wrong or whose records can't be decoded. The batches
@@ -211,6 +222,7 @@ func (s *Shaper) Next(run, scratch []byte, o Options) (OutBatch, error) {
 			o.IDs = nil
 			o.OriginalTime = false
 			o.Uncorrected = false
+			o.DeviceTime = ""
 			o.omitsHeaders = true
 			o.MaxRecords = 1
 			p, err = s.Next(run, scratch, o)

@@ -8,7 +8,6 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/record"
 	"cistern/bridge/status"
-	"cistern/gossip/base/human"
 	"cistern/segstore/batch"
 )
 
@@ -91,18 +90,11 @@ func (s *BacklogSearch) add(v *view, r *batch.Raw, h *batch.Header) {
 // addSample counts a record, and keeps an excerpt of it if the samples lack its topic.
 func addSample(to *status.RecordSamples, r *batch.Raw) {
 	to.Records++
-	topic := excerpt(record.RawTopic(r))
+	topic := record.Excerpt(record.RawTopic(r), sampleBytes)
 	if !to.NeedsSample(topic) {
 		return
 	}
 	_, value := r.Fields()
-	payload := excerpt(value)
-	if !record.IsPlainText(value) {
-		payload = "(" + human.Bytes(int64(len(value))) + ", binary)"
-	}
+	payload := record.Excerpt(value, sampleBytes)
 	to.Samples = append(to.Samples, status.RecordSample{Time: time.UnixMilli(r.Timestamp), Topic: topic, Payload: payload})
-}
-
-func excerpt(b []byte) string {
-	return human.Shorten(string(b[:min(len(b), sampleBytes+1)]), sampleBytes)
 }

@@ -91,6 +91,7 @@ type Config struct {
 	Sink     drain.Sink
 	Limiter  *pace.Limiter
 	Envelope bool
+	TimeFor  func(stream string) string
 
 	Paused func(metadata.PartitionID) bool // reports whether a partition is paused; may be nil
 }
@@ -118,7 +119,7 @@ func New(c Config) *Replay {
 	}
 	r.drainer = drain.New(drain.Config{
 		Sink: r.sink, State: &r.cursors, DLQ: &r.rejections, BufferBytes: bufferBytes,
-		Limiter: c.Limiter, Envelope: c.Envelope, IsReplay: true,
+		Limiter: c.Limiter, Envelope: c.Envelope, TimeFor: c.TimeFor, IsReplay: true,
 		LaneFor:              func(string) string { return pace.ReplayLane },
 		CodecFor:             func(stream string) metadata.Codec { return codecs[stream] },
 		OnCursor:             func(metadata.PartitionID, int64) { chans.Wake(r.moved) },
