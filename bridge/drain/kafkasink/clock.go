@@ -139,6 +139,20 @@ func brokerTime(accepted kafka.TimeRange, maxAhead time.Duration) int64 {
 	return to - min(assumedMaxAhead.Milliseconds(), (to-from)/2)
 }
 
+// A broker's time must lie in this range, in Unix milliseconds, to be believed.
+const (
+	plausibleFrom  = 915_148_800_000   // 1999
+	plausibleUntil = 4_102_444_800_000 // 2100
+)
+
+// isPlausible reports whether the numbers in a broker's error text are a range of times around its own. Redpanda uses
+// Kafka's words, but prints its two limits there, as durations. maxAhead is as for brokerTime.
+func isPlausible(accepted kafka.TimeRange, maxAhead time.Duration) bool {
+	now := brokerTime(accepted, maxAhead)
+	containsNow := now-accepted.From >= 0 && accepted.To-now >= 0 // subtracting undoes any overflow
+	return containsNow && plausibleFrom <= now && now < plausibleUntil
+}
+
 // reportedLimits derives a broker's limits from the range of timestamps that it accepts. maxAhead is as for
 // brokerTime.
 func reportedLimits(accepted kafka.TimeRange, maxAhead time.Duration) *drain.TimeLimits {
@@ -164,7 +178,7 @@ func (s *Sink) recordTimes(p *producerBatch, h *batch.Header) {
 // reported limits, if any.
 func (s *Sink) learnTime(p *producerBatch, accepted kafka.TimeRange) (setting string, limits *drain.TimeLimits) {
 	config := s.topics.markTimesRejected(p.sender.to.Topic)
-	reported := accepted != kafka.TimeRange{}
+	reported := isPlausible(accepted, config.MaxAhead)
 	if reported {
 		s.clock.set(brokerTime(accepted, config.MaxAhead))
 		limits = reportedLimits(accepted, config.MaxAhead)

@@ -27,6 +27,16 @@ const (
 // limitTimes makes the broker reject timestamps as Kafka does, with limits in milliseconds. A terse broker
 // leaves the error message out of its response. It returns a counter of the rejections.
 func (tu *testUpstream) limitTimes(before, after int64, isTerse bool) *atomic.Int64 {
+	return tu.limitTimesWith(before, after, func(now int64) string {
+		if isTerse {
+			return ""
+		}
+		return fmt.Sprintf("[%d, %d]", now-before, now+after)
+	})
+}
+
+// limitTimesWith is like limitTimes, with a function that returns the end of the error message, or "" for none.
+func (tu *testUpstream) limitTimesWith(before, after int64, accepted func(now int64) string) *atomic.Int64 {
 	rejections := new(atomic.Int64)
 	tu.control(kmsg.Produce, func(r kmsg.Request) kmsg.Response {
 		topic := r.(*kmsg.ProduceRequest).Topics[0]
@@ -34,9 +44,9 @@ func (tu *testUpstream) limitTimes(before, after int64, isTerse bool) *atomic.In
 		now, index := time.Now().UnixMilli(), int32(0)
 		for record := range batch.Records(topic.Partitions[0].Records, batch.MaxDecodedBytes) {
 			if now-record.Timestamp > before || record.Timestamp-now > after {
-				text := fmt.Sprintf("Timestamp %d of message with offset %d is out of range. The timestamp should be within [%d, %d]", record.Timestamp, index, now-before, now+after)
+				text := fmt.Sprintf("Timestamp %d of message with offset %d is out of range. The timestamp should be within %s", record.Timestamp, index, accepted(now))
 				response.ErrorCode = kerr.InvalidTimestamp.Code
-				if !isTerse {
+				if accepted(now) != "" {
 					response.ErrorRecords = append(response.ErrorRecords, kmsg.ProduceResponseTopicPartitionErrorRecord{RelativeOffset: index, ErrorMessage: &text})
 				}
 			}
@@ -138,6 +148,54 @@ func TestPostShowsWrongClock(t *testing.T) {
 			t.Errorf("the clock is %d s ahead in the status, want %s", got, years)
 		}
 	})
+}
+
+// Redpanda prints its limits where Kafka prints times. Neither that nor one old record in the middle of a batch says
+// anything about the gateway's clock.
+func TestDurationsInErrorAreNoTime(t *testing.T) {
+	t.Parallel()
+	const largest = 9_223_372_036_854 // Redpanda's value for no limit
+	for _, limits := range [][2]int64{{hourMs, hourMs}, {hourMs, largest}, {24 * hourMs, hourMs}, {hourMs, 24 * hourMs}} {
+		run(t, fmt.Sprint(limits), func(t *testing.T) {
+			c, log := fakeTopic(t, 0, kfake.MaxVersions(kversion.Stable()))
+			c.limitTimesWith(limits[0], limits[1], func(int64) string { return fmt.Sprintf("[%d, %d] of the broker time.", limits[0], limits[1]) })
+			g := c.gateway(setup{}, log)
+			appendAt(t, log, 3, time.Now())
+			g.AwaitDrained(nil, log)
+			g.Stop()
+			for _, age := range []time.Duration{0, 48 * time.Hour, 0} {
+				appendAt(t, log, 3, time.Now().Add(-age))
+			}
+			g = c.gateway(setup{state: g.State}, log)
+			g.AwaitDrained(nil, log)
+			if got := g.sink.Uplink().ClockAheadSeconds; got != 0 {
+				t.Errorf("the clock is %d s ahead in the status, want 0", got)
+			}
+			g.Stop()
+			c.expectAll(log)
+			c.expectTimes(log)
+		})
+	}
+}
+
+func TestPlausibleRanges(t *testing.T) {
+	now, unlimited := time.Now().UnixMilli(), int64(math.MaxInt64)
+	for accepted, want := range map[kafka.TimeRange]bool{
+		{From: now - hourMs, To: now + hourMs}:    true,
+		{From: now - unlimited, To: now + hourMs}: true,
+		{From: now - hourMs, To: now + unlimited}: true,
+		{From: now, To: now}:                      true,
+		{}:                                        false,
+		{From: 9_223_372_036_854, To: hourMs}:     false,
+		{From: 2 * now, To: hourMs}:               false,
+		{From: math.MinInt64, To: math.MaxInt64}:  false,
+		{From: now * 1000, To: now*1000 + hourMs}: false,
+		{From: now / 1000, To: now/1000 + 3600}:   false,
+	} {
+		if got := isPlausible(accepted, 0); got != want {
+			t.Errorf("%+v: got %t, want %t", accepted, got, want)
+		}
+	}
 }
 
 func TestBrokerTimeWithKnownLimit(t *testing.T) {
