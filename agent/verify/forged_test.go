@@ -83,7 +83,7 @@ func TestForgeriesTakeLinearTime(t *testing.T) {
 			for i := int64(0); i < n && test.record != nil; i++ {
 				v.add(p, test.record(i))
 			}
-			v.topicsWithOlderGaps()
+			v.topicsToReadFurther()
 			missing := int64(0)
 			for _, s := range v.result().Sites {
 				missing += s.Missing

@@ -229,8 +229,7 @@ func (v *verifier) explainAbsence(a *account, g *span) (kind Kind, reason string
 	reason = "not in Kafka, and not known to have been sent to this cluster"
 	for _, d := range a.Destinations {
 		t := v.topics[d.Topic]
-		// Retention deletes in the order of arrival, so it has spared everything after a record that is left.
-		followsRetained := g.before.topic == t && !d.LiveFirst && !a.isDeadLetter(g.from-1)
+		followsRetained := a.follows(g, d, t) // retention deletes in the order of arrival, so it has spared everything after that record
 		switch {
 		case !d.Overlaps(g.from, g.to):
 		case d.WithoutIDs:
@@ -254,6 +253,11 @@ func (v *verifier) explainAbsence(a *account, g *span) (kind Kind, reason string
 		}
 	}
 	return kind, reason
+}
+
+// follows reports whether the records of g, if topic t has them, lie after a record that was read there. d leads to t.
+func (a *account) follows(g *span, d status.Destination, t *topic) bool {
+	return g.before.topic == t && !d.LiveFirst && !a.isDeadLetter(g.from-1)
 }
 
 func (s *span) finding(kind Kind, log, reason string) Finding {

@@ -32,6 +32,9 @@ type log struct {
 
 	// The lowest offset whose record is not before the time range, and the highest one that is not after it.
 	firstSince, lastUntil int64
+	// precededAt is the highest timestamp of a record that no record in the time range precedes, or 0. If a topic has been
+	// read back to that, then so has every copy of the later ones, whatever their devices have claimed.
+	precededAt int64
 }
 
 // account combines the ledgers of a site's replicas of one log. Orphaned copies have an account of their own.
@@ -157,9 +160,8 @@ func (b *branch) account() *account {
 
 // add adds a record. It ignores those of other producers.
 func (v *verifier) add(p *pass, r *kgo.Record) {
-	var id, site []byte
+	var id, site, original, arrival []byte
 	isReplayed := false
-	e := edge{time: r.Timestamp.UnixMilli(), topic: p.topic}
 	for _, h := range r.Headers { // the last one counts: a record that was mirrored from another site has two IDs
 		switch h.Key {
 		case record.HeaderID:
@@ -169,11 +171,13 @@ func (v *verifier) add(p *pass, r *kgo.Record) {
 		case record.HeaderReplayed:
 			isReplayed = true
 		case record.HeaderTime:
-			if original, err := strconv.ParseInt(record.UnsafeString(h.Value), 10, 64); err == nil {
-				e.time = original
-			}
+			original = h.Value
+		case record.HeaderArrival:
+			arrival = h.Value
 		}
 	}
+	timestamp := parseTime(original, r.Timestamp.UnixMilli())
+	e := edge{time: parseTime(arrival, timestamp), topic: p.topic}
 	prefix, offset, ok := record.CutID(id)
 	if !ok || !v.selectBranch(p, prefix) {
 		return
@@ -190,6 +194,9 @@ func (v *verifier) add(p *pass, r *kgo.Record) {
 		b.log.lastUntil = max(b.log.lastUntil, offset)
 	}
 	if !isReplayed {
+		if e.time < v.since || offset == 0 {
+			b.log.precededAt = max(b.log.precededAt, min(timestamp, e.time))
+		}
 		p.addOriginal(offset, e, inRange)
 		return
 	}
@@ -198,6 +205,17 @@ func (v *verifier) add(p *pass, r *kgo.Record) {
 	if inRange {
 		b.replays++
 	}
+}
+
+// parseTime returns the Unix milliseconds in a header, or otherwise if it has none.
+func parseTime(header []byte, otherwise int64) int64 {
+	if header == nil {
+		return otherwise
+	}
+	if ms, err := strconv.ParseInt(record.UnsafeString(header), 10, 64); err == nil {
+		return ms
+	}
+	return otherwise
 }
 
 // selectBranch points p at the branch with an ID prefix. It returns false if that is invalid.

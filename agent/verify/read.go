@@ -268,10 +268,15 @@ func (v *verifier) addFetched(p *pass, f *kgo.FetchPartition) bool {
 	return p.next == p.end
 }
 
-// topicsWithOlderGaps returns the topics whose unread part may close a gap in the time range.
-func (v *verifier) topicsWithOlderGaps() []*topic {
+// topicsToReadFurther returns the topics whose unread part may have records of the time range, or close a gap in it.
+func (v *verifier) topicsToReadFurther() []*topic {
 	topics := map[*topic]bool{}
 	for _, l := range v.logs {
+		for _, a := range l.accounts {
+			if a.Backdated && v.isSelected(a.site) {
+				v.markTopicsForBackdated(a, topics)
+			}
+		}
 		for a, gaps := range l.gaps(l.sorted()) {
 			if !v.isSelected(a.site) {
 				continue
@@ -292,7 +297,21 @@ func (v *verifier) topicsWithOlderGaps() []*topic {
 func (v *verifier) markTopicsFor(a *account, g *span, topics map[*topic]bool) {
 	for _, d := range a.Destinations {
 		t := v.topics[d.Topic]
-		if v.isInRange(v.logs[a.Log], g) && d.Overlaps(g.from-1, g.to) && g.before.time < t.horizon {
+		earliest := g.before.time
+		if a.Backdated && !a.follows(g, d, t) { // its records may be anywhere, with any timestamp
+			earliest = noneBefore.time
+		}
+		if v.isInRange(v.logs[a.Log], g) && d.Overlaps(g.from-1, g.to) && earliest < t.horizon {
+			topics[t] = true
+		}
+	}
+}
+
+// markTopicsForBackdated marks the topics whose unread part may have a first copy of records in the time range.
+func (v *verifier) markTopicsForBackdated(a *account, topics map[*topic]bool) {
+	l := v.logs[a.Log]
+	for _, d := range a.Destinations {
+		if t := v.topics[d.Topic]; d.Overlaps(l.firstSince, l.lastUntil+1) && l.firstSince <= l.lastUntil && l.precededAt < t.horizon {
 			topics[t] = true
 		}
 	}

@@ -15,6 +15,8 @@
 //   - A gap is missing only with proof. If a site, retention or compaction may explain it, it is unknown.
 //   - Only the record before a time range shows that nothing is missing at its start. So a topic is read further
 //     back until each of its logs has one. The cost is that a single slow log can make that a long way.
+//   - Kafka searches by timestamp, which may be a device's claim. That only decides where reading starts: each record is
+//     judged by its time of arrival, and reading goes back further until the search can't have skipped any.
 //   - Any writer of the topics can forge IDs and reports. So no step for one record, gap or branch may visit all
 //     branches, accounts or findings. It may visit a list of spans or a ledger, because their lengths are limited.
 package verify
@@ -40,7 +42,7 @@ type Config struct {
 	Fleet        *fleet.View // of all sites; it must be read before Run is called
 	History      History     // of the same reports
 	Site         string      // "" for all sites
-	Since, Until time.Time   // select records by their timestamps; zero means no limit, and Until is exclusive
+	Since, Until time.Time   // select records by their time of arrival; zero means no limit, and Until is exclusive
 
 	Progress func(read, total int64) // counts Kafka offsets; total may grow. It may be nil
 }
@@ -145,7 +147,7 @@ func Run(ctx context.Context, c Config) (*Result, error) {
 		if err := v.readBackTo(ctx, topics, max(v.since, margin)-margin); err != nil {
 			return nil, err
 		}
-		topics = v.topicsWithOlderGaps()
+		topics = v.topicsToReadFurther()
 	}
 	return v.result(), nil
 }

@@ -87,8 +87,11 @@ func omitted(reason status.OmissionReason, from, to, records int64) func(*status
 func liveFirst(l *status.Ledger)    { l.Destinations[0].LiveFirst = true }
 func noBranches(l *status.Ledger)   { l.Branches = nil }
 func otherCluster(l *status.Ledger) { l.Destinations = nil }
-func movedAt50(l *status.Ledger) {
-	l.Destinations = []status.Destination{{Topic: "old", To: 50}, {Topic: "new", From: 50}}
+
+func movedAt(offset int64) func(*status.Ledger) {
+	return func(l *status.Ledger) {
+		l.Destinations = []status.Destination{{Topic: "old", To: offset}, {Topic: "new", From: offset}}
+	}
 }
 
 // configFor returns a fleet with one standalone gateway for each ledger.
@@ -123,7 +126,8 @@ type scenario struct {
 	superseded   status.Ledger
 	clones       []status.Ledger
 	delivery     api.Delivery
-	since, until int64 // for timeOf; 0 means no limit
+	since, until int64                             // for timeOf; 0 means no limit
+	change       func(r *kgo.Record, position int) // edits each record before it is produced; may be nil
 
 	want    string
 	maxRead int64 // 0 means any number
@@ -148,7 +152,11 @@ func (s *scenario) startKafka(t *testing.T) kafka.Config {
 		_, err := admin.CreateTopic(t.Context(), 1, 1, configs, topic)
 		must(t, err)
 		foreign := &kgo.Record{Key: []byte("k"), Timestamp: epoch, Headers: []kgo.RecordHeader{{Key: record.HeaderID, Value: []byte("other/7")}}}
-		records := append(parseRecords(text), foreign)
+		records := parseRecords(text)
+		for i := 0; s.change != nil && i < len(records); i++ {
+			s.change(records[i], i)
+		}
+		records = append(records, foreign)
 		for _, r := range records {
 			r.Topic = topic
 		}
@@ -210,9 +218,9 @@ func TestScenarios(t *testing.T) {
 		"gap after the report":     {new: "a0-104 a110", ledger: one, want: "unknown 106, unknown 5 in 105-109"},
 		"replay fills a gap":       {new: "a0-44 b55-99 +a40-49 +b50-60", ledger: two, want: "complete 100"},
 		"replay fills a part":      {new: "a0-9 a15-99 +a11-14", ledger: one, want: "faulty 99, missing 1 in 10-10"},
-		"replay to a new topic":    {old: "a0-49", new: "a50-99 +a0-49", ledger: drained("a0-99", movedAt50), want: "complete 100"},
-		"in both topics":           {old: "a0-50", new: "a50-99", ledger: drained("a0-99", movedAt50), want: "faulty 100, duplicated 1 in 50-50"},
-		"former topic deleted":     {new: "a52-99", ledger: drained("a0-99", movedAt50), want: "faulty 48, missing 2 in 50-51, unknown 50 in 0-49"},
+		"replay to a new topic":    {old: "a0-49", new: "a50-99 +a0-49", ledger: drained("a0-99", movedAt(50)), want: "complete 100"},
+		"in both topics":           {old: "a0-50", new: "a50-99", ledger: drained("a0-99", movedAt(50)), want: "faulty 100, duplicated 1 in 50-50"},
+		"former topic deleted":     {new: "a52-99", ledger: drained("a0-99", movedAt(50)), want: "faulty 48, missing 2 in 50-51, unknown 50 in 0-49"},
 		"live_first backlog":       {new: "a0-9 a200-209 a10-99", ledger: drained("a0-99", liveFirst), want: "complete 110"},
 		"live_first gap":           {new: "a90-99 a0-79", ledger: drained("a0-99", liveFirst), want: "faulty 90, missing 10 in 80-89"},
 		"live_first, retention":    {new: "a50-54 a0-49 a55-99", deleted: 5, ledger: drained("a0-99", liveFirst), want: "unknown 95, unknown 5 in 50-54"},
