@@ -189,6 +189,7 @@ func (e *exposition) drain(p *status.PartitionDrain, labels []string) {
 	e.discarded("skipped_by_operator", p.Skipped, labels)
 	e.discarded("missed_by_drain", p.Missed, labels)
 	e.Add("cistern_records_restamped_total", "Records whose timestamps were replaced because the Kafka topic would reject, delete or restamp them.", p.Restamped, labels...)
+	e.Add("cistern_records_time_ignored_total", "Records that kept their time of arrival because the stream's option time found no usable one in the payload.", p.TimeIgnored, labels...)
 	e.discarded("unclean_election", p.Abandoned, labels)
 	e.Add("cistern_drain_batches_resent_total", "Batches that were sent upstream again.", p.Resent, labels...)
 	if len(p.Flows) == 0 {

@@ -41,6 +41,8 @@ type Document struct {
 
 	Restamped status.RestampedCounts `json:"timestamps_replaced,omitzero"` // records whose timestamps were replaced, or could not be corrected
 
+	IgnoredTimes []status.IgnoredTimes `json:"device_times_ignored,omitempty"` // records of the last day that have kept their time of arrival
+
 	Delivery Delivery `json:"-"` // only for the Report
 
 	LastReports []*Report `json:"last_reports,omitempty"` // from gateways that are dead or have left, if known here

@@ -14,10 +14,17 @@ const redacted = "`cistern status` shows the details"
 // namesTopics reports whether the errors of this kind of upstream may name the MQTT topic of a record.
 func namesTopics(upstream string) bool { return upstream == "mqtt" }
 
-// WithoutDevices returns a copy of d without client IDs, user names and topics, for clients that may not read
+// WithoutPayloads returns a copy of d that quotes no payload.
+func (d *Document) WithoutPayloads() *Document {
+	d = new(*d)
+	d.IgnoredTimes = allEdited(d.IgnoredTimes, func(t *status.IgnoredTimes) { t.Example = nil })
+	return d
+}
+
+// WithoutDevices returns a copy of d without client IDs, user names, topics and payloads, for clients that may not read
 // all topics. Knowing a client ID is enough to disrupt its device.
 func (d *Document) WithoutDevices() *Document {
-	d = new(*d)
+	d = d.WithoutPayloads()
 	for _, w := range d.Health {
 		if w.Device != "" && w.Severity != Info && strings.HasPrefix(d.Summary.Headline, w.Device+" ") {
 			d.Summary.Headline = "A device has a problem."

@@ -150,6 +150,7 @@ const (
 	GatewayStopped       Code = "GATEWAY_STOPPED"
 	PossibleDuplicates   Code = "POSSIBLE_DUPLICATES"
 	TimestampsReplaced   Code = "TIMESTAMPS_REPLACED"
+	DeviceTimeIgnored    Code = "DEVICE_TIME_IGNORED"
 	DiskDamaged          Code = "DISK_DAMAGED"
 	RecentFault          Code = "RECENT_FAULT"
 	Maintenance          Code = "MAINTENANCE"
@@ -308,6 +309,9 @@ var Definitions = []Definition{
 	{Warning: Warning{TimestampsReplaced, Info, "records have arrived with inexact timestamps",
 		"The header cistern.time has the original, and cistern.uncorrected means that the clock was not set. This note clears after a day.", ""},
 		Area: AreaRecords},
+	{Warning: Warning{DeviceTimeIgnored, Info, "some payloads have no usable time",
+		"Their records have the time of arrival. Correct the device or time in [[stream]], or route such messages to another stream. This note clears after a day.", ""},
+		Area: AreaDevices},
 	{Warning: Warning{DiskDamaged, Info, "a disk has returned damaged data",
 		"Unless files were deleted or restored by hand, replace the disk before it loses records. This note clears after a day.", ""},
 		Area: AreaDisk, One: "the disk of %s has returned damaged data"},

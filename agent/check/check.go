@@ -120,10 +120,12 @@ func HandleRequests(server api.Registry, live func() *config.Config, store *segs
 	})
 }
 
-// tryUpstream is [uplink.Try], with a finding if ctx ends first.
+// tryUpstream is [uplink.Try], with the findings of deviceTimes, and one if ctx ends first.
 func tryUpstream(ctx context.Context, c *config.Config, store *segstore.Store) (preflight.Report, error) {
 	start := time.Now()
+	times := deviceTimes(ctx, c, store)
 	report, err := uplink.Try(ctx, c, store)
+	report.Findings = append(report.Findings, times...)
 	if ctx.Err() != nil {
 		report.Findings = append(report.Findings, preflight.Finding{Result: preflight.Failed, Subject: "time limit",
 			Text: "the check did not finish within " + human.Age(time.Since(start).Round(time.Second)), Fix: "check the link, and run the check again"})

@@ -156,7 +156,7 @@ func runningParts(client *api.Client, d *api.Document) (parts []bundle.Part) {
 	add := func(name, content string, get func(context.Context, io.Writer) error) {
 		parts = append(parts, bundle.Part{Name: name, Content: content, Timeout: bundlePartTimeout, Get: get})
 	}
-	add("status.json", "state of the gateway", func(_ context.Context, w io.Writer) error { return writeJSON(w, d) })
+	add("status.json", "state of the gateway", func(_ context.Context, w io.Writer) error { return writeJSON(w, d.WithoutPayloads()) })
 	for _, p := range commonParts {
 		parts = append(parts, servedPart(client, "/api/v1/bundle/"+p.name, p.name, p.content))
 	}
@@ -176,7 +176,7 @@ func runningParts(client *api.Client, d *api.Document) (parts []bundle.Part) {
 			if err != nil {
 				return err
 			}
-			return writeJSON(w, other)
+			return writeJSON(w, other.WithoutPayloads())
 		})
 	}
 	return parts

@@ -43,6 +43,9 @@ creates nothing upstream, can run while the gateway does, and takes at most a
 minute. If only the upstream fails, the exit status is 7: the gateway can still
 start and store records. --offline makes no connections.
 
+If a stream takes its timestamps from its payloads, check tries that on the
+stream's newest records, and shows one for which it fails.
+
 For the records, START is the first offset that should be stored and END is the
 next offset. MISSING counts the records in between that the disk has lost. Some
 of these may already be upstream: "cistern status" counts those that are

@@ -296,7 +296,8 @@ func drainNote(_ *api.Document, r *partitionJSON) string {
 		count int64
 		text  string
 	}{
-		{r.InDLQ, "dead-lettered"}, {r.Skipped, "skipped"}, {r.Missed, "dropped or lost"}, {r.Restamped, "sent with new timestamps"}, {r.Abandoned, "upstream, but lost here"},
+		{r.InDLQ, "dead-lettered"}, {r.Skipped, "skipped"}, {r.Missed, "dropped or lost"}, {r.Restamped, "sent with new timestamps"},
+		{r.TimeIgnored, "without a usable time"}, {r.Abandoned, "upstream, but lost here"},
 	} {
 		if n.count > 0 {
 			notes = append(notes, human.Count(n.count)+" "+n.text)

@@ -140,7 +140,21 @@ func siteView(ctx context.Context, client *api.Client, d *api.Document) fleet.Vi
 			others = append(others, r.Response)
 		}
 	}
+	for _, gateway := range append(others, d) {
+		addTimeExamples(gateway)
+	}
 	return fleet.SiteView(d, others)
+}
+
+// addTimeExamples adds payloads to the note about unusable times. The gateway leaves them out, because its warnings
+// also go to Kafka.
+func addTimeExamples(d *api.Document) {
+	i := slices.IndexFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.DeviceTimeIgnored })
+	for _, t := range d.IgnoredTimes {
+		if i >= 0 && t.Example != nil {
+			d.Health[i].Detail += fmt.Sprintf(" From %s: %s", t.Stream, t.Example)
+		}
+	}
 }
 
 // screenHeight is the number of lines that the default status tries to fit in.

@@ -56,7 +56,7 @@ func busySite() *api.Document {
 		p.Replication = api.Replication{Role: []string{api.RoleLeader, api.RoleLeader, api.RoleFollower, "", api.RoleLeader}[i%5], Leader: names[i%5], Drainer: names[i%2],
 			Replicas: names, ISR: names[:i%6], MinInsync: 2, UnderReplicated: true, Unclean: 1, Followers: []api.Follower{{Lag: offset}}}
 		p.Flows = []status.FlowStatus{{Kind: drain.Backfill, Position: offset, Lag: offset / 2, State: status.DrainActive}, {Lag: offset / 2, State: status.DrainWaiting}}
-		p.Skipped, p.Missed, p.Restamped, p.Abandoned = offset, offset, offset, offset
+		p.Skipped, p.Missed, p.Restamped, p.TimeIgnored, p.Abandoned = offset, offset, offset, offset, offset
 		mqtt.Partitions = append(mqtt.Partitions, p)
 	}
 	d.Streams = []api.Stream{mqtt}

@@ -2,6 +2,7 @@ package config
 
 import (
 	"cmp"
+	"encoding/json/jsontext"
 	"fmt"
 	"net"
 	"net/url"
@@ -44,6 +45,7 @@ func (d *document) validate(c *Config) {
 	d.validateProxy(&c.Uplink.Proxy)
 	d.validateSASL(&c.Uplink.Kafka)
 	d.validateStreamTopics(c)
+	d.validateStreamTimes(c)
 	d.validateBoard(&c.Board)
 	d.validateRequired(c)
 }
@@ -324,6 +326,21 @@ func (d *document) validateStreamTopics(c *Config) {
 		}
 		err := c.CheckStreamTopic(s)
 		d.require(err == nil, path, "give the stream another topic", "the stream %q %v", s.Name, err)
+	}
+}
+
+// validateStreamTimes checks where each stream finds the time in a payload.
+func (d *document) validateStreamTimes(c *Config) {
+	for i, s := range c.Streams {
+		if s.Time == "" {
+			continue
+		}
+		path := fmt.Sprintf("stream[%d].time", i)
+		const hint = `write "/rx/time" for {"rx":{"time":…}}, "/list/0" for an array's first element, ~1 for a / in a name, and ~0 for a ~`
+		d.require(jsontext.Pointer(s.Time).IsValid(), path, hint, "is %.80q, which is not a JSON pointer", s.Time)
+		d.require(s.NeedsDeclaration(), path, "remove it", "can't be set for the built-in stream %q", s.Name)
+		d.require(c.Uplink.Upstream() != UpstreamMQTT, path, "remove it, and set it on the gateway that sends to Kafka",
+			"sets timestamps in Kafka, but the upstream is an MQTT broker")
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 	"cistern/agent/config/configdata"
 	"cistern/agent/health/warn"
 	"cistern/bridge/drain"
+	"cistern/bridge/drain/devicetime"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/kafka"
 	"cistern/bridge/mqtt/roster"
@@ -316,6 +317,9 @@ var examples = []struct {
 		s.Uplink.Created, s.SmallPackets = []string{"alarms"}, true
 		s.p.Target, s.p.Times = "mqtt/0", status.TimestampPolicy{MaxAge: 7 * 24 * time.Hour, Setting: "retention.ms"}
 		s.Restamped = status.RestampedCounts{Records: 40, Streams: map[string]int64{"mqtt": 40}}
+	}},
+	{"payloads without a time", standalone, func(s state) {
+		s.IgnoredTimes = []status.IgnoredTimes{{Stream: "mqtt", Pointer: "/rx/time", Records: 12, Problem: string(devicetime.NoZone)}}
 	}},
 	{"a replaced cluster", standalone, func(s state) {
 		s.Uplink.LeftBehind = []status.LeftBehind{{Partition: "mqtt/0", To: 5000, Stored: 700, Unplanned: true}}

@@ -289,7 +289,7 @@ func (u *Upstream) replayLocal(ctx context.Context, r api.ReplayRequest, report 
 	defer unlock()
 	c := replay.Config{
 		ID: r.ID, Selection: replay.Selection{Topic: r.Topic, Since: r.Since, Until: r.Until, BootAt: u.cfg.Time.BootAt},
-		Sink: linkedSink{u.sink, u}, Limiter: u.limiter, Envelope: u.config.Uplink.Envelope,
+		Sink: linkedSink{u.sink, u}, Limiter: u.limiter, Envelope: u.config.Uplink.Envelope, TimeFor: u.timeFor,
 		Paused: func(p metadata.PartitionID) bool { return drain.IsPaused(u.Cursors.Get(drain.StateKey(p))) },
 	}
 	left := u.leftBehind()

@@ -57,21 +57,32 @@ func (u *Upstream) kafkaConfig() (kafkasink.Config, error) {
 	}, err
 }
 
-// streamTopic implements kafkasink.Config.StreamTopic. A stream that is not declared keeps its last topic, even
-// if only orphaned logs are left of it.
-func (u *Upstream) streamTopic(stream string) string {
+// streamTopic implements kafkasink.Config.StreamTopic.
+func (u *Upstream) streamTopic(stream string) string { return u.lastConfig(stream).Topic }
+
+// timeFor implements drain.Config.TimeFor. An orphaned stream follows its origin.
+func (u *Upstream) timeFor(stream string) string {
+	if u.config.Uplink.Upstream() != config.UpstreamKafka { // a stream that is no longer declared may still have the option
+		return ""
+	}
+	return u.lastConfig(metadata.Origin(stream)).Time
+}
+
+// lastConfig returns the config by which a stream is drained. One that is not declared keeps its last config, even if
+// only orphaned logs are left of it.
+func (u *Upstream) lastConfig(stream string) metadata.StreamConfig {
 	if c, declared := u.cfg.live().Stream(stream); declared {
-		return c.Topic
+		return c
 	}
 	if c, stored := u.store.Stream(stream); stored {
-		return c.Topic
+		return c
 	}
 	for _, c := range slices.Backward(u.store.StreamsByAge()) {
 		if metadata.Origin(c.Name) == stream {
-			return c.Topic
+			return c
 		}
 	}
-	return ""
+	return metadata.StreamConfig{}
 }
 
 // topicPartitions returns the partition count for a stream's topic: the highest count among the stream, its

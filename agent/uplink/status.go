@@ -19,6 +19,9 @@ func (u *Upstream) Describe(d *api.Document) {
 	u.markInternal(d.Streams)
 	d.PossibleDuplicates = drain.LoadPossibleDuplicates(notes{u.store})
 	d.Restamped = drain.LoadRestamped(notes{u.store})
+	if u.Drain != nil {
+		d.IgnoredTimes = u.Drain.IgnoredTimes()
+	}
 	u.cfg.Kept.Describe(d)
 	u.describeRetries(d.DLQ)
 	d.Delivery = u.delivery(d, time.Now())

@@ -311,6 +311,7 @@ func (u *Upstream) drainConfig() drain.Config {
 		Address:              u.clusterAddress(),
 		OnRestamped:          u.addRestamped,
 		CodecFor:             u.codecFor,
+		TimeFor:              u.timeFor,
 		OnPossibleDuplicates: u.addPossibleDuplicates,
 		OnCursor: func(p metadata.PartitionID, offset int64) {
 			if metadata.IsRetry(p.Stream) {

@@ -427,6 +427,7 @@ components:
         - GATEWAY_STOPPED
         - POSSIBLE_DUPLICATES
         - TIMESTAMPS_REPLACED
+        - DEVICE_TIME_IGNORED
         - DISK_DAMAGED
         - RECENT_FAULT
         - MAINTENANCE
@@ -730,6 +731,11 @@ components:
           items:
             $ref: '#/components/schemas/Bridge'
           nullable: true
+          type: array
+        device_times_ignored:
+          description: records of the last day that have kept their time of arrival
+          items:
+            $ref: '#/components/schemas/status.IgnoredTimes'
           type: array
         dlq:
           allOf:
@@ -1433,6 +1439,10 @@ components:
           type: integer
         records_skipped:
           description: skipped by an operator
+          format: int64
+          type: integer
+        records_time_ignored:
+          description: sent with their time of arrival, since the payload had no usable one
           format: int64
           type: integer
         records_truncated:
@@ -4304,6 +4314,30 @@ components:
         - records
         - state
       type: object
+    status.IgnoredTimes:
+      description: IgnoredTimes describes the records of a stream that were sent with their time of arrival, because their payloads had no usable time.
+      properties:
+        example:
+          allOf:
+            - $ref: '#/components/schemas/status.TimeExample'
+          description: that record; null for a client that may not read all topics
+        pointer:
+          description: the stream's option time
+          type: string
+        problem:
+          description: what is wrong with the payload of a recent one, such as "has no such field"
+          type: string
+        records:
+          format: int64
+          type: integer
+        stream:
+          type: string
+      required:
+        - stream
+        - pointer
+        - records
+        - problem
+      type: object
     status.InDoubtList:
       description: InDoubtList lists the ranges that a gateway has sent without an exactly-once guarantee. It is emptied after a day of running time without a new one.
       properties:
@@ -4348,6 +4382,9 @@ components:
     status.Ledger:
       description: 'Ledger says which records of a log the upstream should have: all below `drained`, except for the `omissions`. All of its ranges are offsets in the log, from From up to but not including To.'
       properties:
+        backdated:
+          description: '`backdated` is true if some records have a device''s time as their timestamp, which precedes their arrival.'
+          type: boolean
         branches:
           description: the last few below `drained`, newest first
           items:
@@ -4637,6 +4674,20 @@ components:
       required:
         - filter
         - qos
+      type: object
+    status.TimeExample:
+      description: TimeExample is an excerpt of a message whose time could not be used. A device has chosen all of its texts.
+      properties:
+        payload:
+          type: string
+        topic:
+          type: string
+        value:
+          description: the JSON value that the pointer leads to
+          type: string
+      required:
+        - topic
+        - payload
       type: object
     status.Uplink:
       description: Uplink is the state of the connection to the upstream, as shown by `cistern status --json`.

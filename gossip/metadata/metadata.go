@@ -16,6 +16,7 @@ import (
 // Limits that apply to every site.
 const (
 	MaxStreamNameBytes = 200  // in bytes; Kafka allows 249 for a topic name
+	MaxPointerBytes    = 200  // of StreamConfig.Time
 	MaxPartitions      = 1024 // per stream
 	MaxStreams         = 1024 // per site
 	DefaultLane        = "normal"
@@ -118,6 +119,9 @@ type StreamConfig struct {
 
 	// Topic is the template for the stream's Kafka topic, or "" for that of the uplink.
 	Topic string `toml:"topic" msgpack:"topic,omitempty"`
+
+	// Time is the JSON pointer at which a payload has the timestamp for Kafka, or "" to use the time of arrival.
+	Time string `toml:"time" msgpack:"time,omitempty"`
 
 	// FromClient means that a Kafka client created the stream, so it is kept although no config declares it.
 	// It never changes.
@@ -244,6 +248,8 @@ func (c StreamConfig) Validate() error {
 		return fmt.Errorf("stream %q: lane is %q; must be one of %s", c.Name, c.Lane, strings.Join(Lanes, ", "))
 	case len(c.Topic) > MaxStreamNameBytes:
 		return fmt.Errorf("stream %q: topic has %d bytes; at most %d are allowed", c.Name, len(c.Topic), MaxStreamNameBytes)
+	case len(c.Time) > MaxPointerBytes:
+		return fmt.Errorf("stream %q: time has %d bytes; at most %d are allowed", c.Name, len(c.Time), MaxPointerBytes)
 	case c.FirstTarget < 0:
 		return fmt.Errorf("stream %q: first target is %d; it can't be negative", c.Name, c.FirstTarget)
 	case c.Codec > CodecZstd:

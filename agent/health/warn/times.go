@@ -31,6 +31,7 @@ func (c *check) checkTimes() {
 	}
 	r := &c.Restamped
 	c.when(r.Records > 0, api.TimestampsReplaced, "This concerns %s of %s.", records(r.Records), human.Names(slices.Sorted(maps.Keys(r.Streams))))
+	c.checkIgnoredTimes()
 
 	// An age limit that a long outage would exceed is shown immediately, and any other once the backlog has half that age.
 	var limits human.Groups
@@ -43,6 +44,13 @@ func (c *check) checkTimes() {
 	}
 	for limit, streams := range limits.All() {
 		c.raise(api.UpstreamAdvice, "Old records of %s get new timestamps, because %s.", human.Names(streams), limit)
+	}
+}
+
+// checkIgnoredTimes leaves out the examples, because a warning travels in reports, which all sites can read.
+func (c *check) checkIgnoredTimes() {
+	for _, t := range c.IgnoredTimes {
+		c.raise(api.DeviceTimeIgnored, "%s gave no time for %s of %s. A recent payload %s.", t.Pointer, records(t.Records), t.Stream, t.Problem)
 	}
 }
 
