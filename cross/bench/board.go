@@ -30,22 +30,33 @@ func onSmallBoard(ctx context.Context, p *plan) error {
 	}
 	caption := fmt.Sprintf("%s A standalone gateway drains single-record batches over LTE, while devices publish %d readings/s.", board, boardRate)
 	board.Close() // each row creates its own board when it needs one
-	t := newTable(p.out, "Small board", caption, "backlog", "records/s", "peak RSS MiB", "PUBACK p99 ms: uplink down", "draining", "ratio")
+	t := newTable(p.out, "Small board", caption, "backlog", "timestamps", "records/s", "% of the link", "peak RSS MiB", "PUBACK p99 ms: uplink down", "draining", "ratio")
 
 	large := cmp.Or(p.backlog, boardBacklog/fullOrQuick(p, 1, 10))
 	var results []boardResult
-	for _, backlog := range []int{(large + 3) / 4, large} {
-		r, err := p.measureBoard(ctx, backlog)
+	for _, row := range []boardRow{{backlog: (large + 3) / 4}, {backlog: large}, {backlog: large, hasDeviceTimes: true}} {
+		r, err := p.measureBoard(ctx, row)
 		if err != nil {
-			return fmt.Errorf("backlog of %d: %w", backlog, err)
+			return fmt.Errorf("backlog of %d: %w", row.backlog, err)
 		}
-		t.row(backlog, count(r.perSecond()), tenths(r.peakMiB), tenths(millis(r.idleP99)), tenths(millis(r.drainingP99)), r.slowdown())
+		timestamps := "arrival"
+		if row.hasDeviceTimes {
+			timestamps = "payload"
+		}
+		t.row(row.backlog, timestamps, count(r.perSecond()), count(r.percentOf(rig.LTE)), tenths(r.peakMiB),
+			tenths(millis(r.idleP99)), tenths(millis(r.drainingP99)), r.slowdown())
 		results = append(results, r)
 	}
 	p.figure("small board: records/s from single-record batches", results[1].perSecond(), atLeast(10_000))
+	p.figure("small board: use of the link with times from the payloads, as a multiple", results[2].percentOf(rig.LTE)/results[1].percentOf(rig.LTE), atLeast(0.9))
 	p.figure("small board: peak RSS with four times the backlog, as a multiple", results[1].peakMiB/results[0].peakMiB, atMost(1.1))
 	p.figure("small board: PUBACK p99 while draining, as a multiple", results[1].slowdown(), atMost(2))
 	return nil
+}
+
+type boardRow struct {
+	backlog        int
+	hasDeviceTimes bool // the stream has the option time
 }
 
 type boardResult struct {
@@ -56,7 +67,7 @@ type boardResult struct {
 
 func (r boardResult) slowdown() float64 { return r.drainingP99.Seconds() / r.idleP99.Seconds() }
 
-func (p *plan) measureBoard(ctx context.Context, backlog int) (r boardResult, err error) {
+func (p *plan) measureBoard(ctx context.Context, row boardRow) (r boardResult, err error) {
 	// The board's SD card can only store 200 single-record commits per second, so build the backlog
 	// elsewhere.
 	c, err := p.newSiteCell(ctx, rig.LTE, 1, p.ramDir)
@@ -64,7 +75,12 @@ func (p *plan) measureBoard(ctx context.Context, backlog int) (r boardResult, er
 		return r, err
 	}
 	defer c.close()
-	if err := c.buildBacklog(ctx, backlog); err != nil {
+	if row.hasDeviceTimes {
+		if _, err := c.site.Gateway.Run("config", "set", "stream.mqtt.time=/time"); err != nil {
+			return r, err
+		}
+	}
+	if err := c.buildBacklog(ctx, row.backlog); err != nil {
 		return r, err
 	}
 	board, err := smallboard.New()
