@@ -57,8 +57,7 @@ func TestStreamsJobIsExactThroughOutage(t *testing.T) {
 			must(t, client.ProduceSync(await.Context(t), row).FirstErr())
 		}
 	}
-	t.Setenv("JAVA_TOOL_OPTIONS", "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Djava.io.tmpdir="+t.TempDir()) // it holds the job's state
-	start(t, example+"streams/run.sh", "kafka:9092", libraries+"/streams")
+	startJob(t, "kafka:9092")
 	counts := follow(t, "counts")
 	counts.awaitWindow(online, time.Time{})
 	offline := startPlant(t, "plant-2")
@@ -79,9 +78,7 @@ func TestStreamsJobIsExactThroughOutage(t *testing.T) {
 
 	for _, p := range []*plant{online, offline} {
 		p.send(p.readings()[0]) // a device's resend
-		out, err := p.Run("drain", "replay", "--since", "beginning")
-		must(t, err)
-		t.Log(p.site, strings.TrimSpace(out))
+		p.run("drain", "replay", "--since", "beginning")
 	}
 
 	end := time.Now().Truncate(window).Add(window)
@@ -90,10 +87,16 @@ func TestStreamsJobIsExactThroughOutage(t *testing.T) {
 	if out, err := runGuideScript(t, cut, end, time.Now(), "command sleep 0.5"); err != nil {
 		t.Fatalf("the guide's script: %v\n%s", err, out)
 	}
-	awaitCommitted(t, admin, "plant-1.mqtt", "plant-2.mqtt")
-	awaitCommitted(t, admin, repartitionTopic)
+	awaitCommitted(t, admin, jobGroup, "plant-1.mqtt", "plant-2.mqtt")
+	awaitCommitted(t, admin, jobGroup, repartitionTopic)
 
 	checkResults(t, slices.Concat(online.readings(), offline.readings()), end, follow(t, "joined").readToEnd(admin), counts.readToEnd(admin))
+}
+
+// startJob runs streams/run.sh with the libraries that are installed.
+func startJob(t *testing.T, args ...string) *rig.Process {
+	t.Setenv("JAVA_TOOL_OPTIONS", "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Djava.io.tmpdir="+t.TempDir()) // by default, it holds the job's state
+	return start(t, example+"streams/run.sh", append(args, libraries+"/streams")...)
 }
 
 // checkResults compares the job's output with the readings from before end.
@@ -170,11 +173,11 @@ func runGuideScript(t *testing.T, since, until, completeUpTo time.Time, sleep st
 }
 
 // awaitCommitted waits until the job has processed all records that the topics have now.
-func awaitCommitted(t *testing.T, admin *kadm.Client, topics ...string) {
+func awaitCommitted(t *testing.T, admin *kadm.Client, group string, topics ...string) {
 	t.Helper()
 	ends := endOffsets(t, admin, topics...)
 	await.True(t, func() bool {
-		committed, err := admin.FetchOffsets(await.Context(t), jobGroup)
+		committed, err := admin.FetchOffsets(await.Context(t), group)
 		caughtUp := err == nil
 		ends.Each(func(end kadm.ListedOffset) {
 			c, _ := committed.Lookup(end.Topic, end.Partition)
@@ -284,12 +287,21 @@ type plant struct {
 }
 
 func startPlant(t *testing.T, site string) *plant {
+	p := startIdlePlant(t, site, "")
+	var running sync.WaitGroup
+	running.Go(func() { p.runMeters(t.Context()) })
+	t.Cleanup(running.Wait)
+	return p
+}
+
+// startIdlePlant starts only the gateway, with more added to its config.
+func startIdlePlant(t *testing.T, site, more string) *plant {
 	uplink, err := rig.NewUplink()
 	must(t, err)
 	t.Cleanup(uplink.Close)
 	dir := publicDir(t)
 	config := fmt.Sprintf("[uplink.kafka]\nbrokers = ['kafka:9092']\ntopic = '{site}.{stream}'\n[uplink.proxy]\nurl = 'http://%s'\n", uplink.Address())
-	g, err := rig.NewGateway(cistern, dir, filepath.Join(dir, "data"), "", config)
+	g, err := rig.NewGateway(cistern, dir, filepath.Join(dir, "data"), "", config+more)
 	must(t, err)
 	must(t, g.Set("gateway", "site", site))
 	must(t, g.Set("status", "report", "1s")) // "complete up to" advances with each report
@@ -299,11 +311,15 @@ func startPlant(t *testing.T, site string) *plant {
 	t.Cleanup(g.Kill)
 	must(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return len(d.MQTT.Listeners) > 0 }))
 	p.publish = deviceAt(t, g.Address)
-
-	var running sync.WaitGroup
-	running.Go(func() { p.runMeters(t.Context()) })
-	t.Cleanup(running.Wait)
 	return p
+}
+
+// run runs a command against the gateway, and logs its output.
+func (p *plant) run(args ...string) {
+	p.t.Helper()
+	out, err := p.Run(args...)
+	must(p.t, err)
+	p.t.Log(p.site, strings.TrimSpace(out))
 }
 
 func (p *plant) reconnect() {
