@@ -260,8 +260,8 @@ type merge struct {
 func newMerge(t *testing.T, options string) *merge {
 	startKafka(t)
 	client := kafkaClient(t, kgo.ProducerBatchMaxBytes(9_000_000), kgo.ProducerBatchCompression(kgo.ZstdCompression()))
-	// The group soon misses a killed job, and a transaction stays open long enough to kill the job in it.
-	options = fmt.Sprintf("bootstrap.servers=kafka:9092\nstate.dir=%s\nsession.timeout.ms=10000\ncommit.interval.ms=1000\n%s\n", t.TempDir(), options)
+	// With this timeout, the group soon misses a killed job.
+	options = fmt.Sprintf("bootstrap.servers=kafka:9092\nstate.dir=%s\nsession.timeout.ms=10000\n%s\n", t.TempDir(), options)
 	return &merge{
 		t: t, client: client, admin: kadm.NewClient(client),
 		options: write(t, read(t, "streams/merge.properties")+options),

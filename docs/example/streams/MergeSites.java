@@ -195,6 +195,7 @@ public class MergeSites {
     var config = new Properties();
     config.put("processing.guarantee", StreamsConfig.EXACTLY_ONCE_V2);
     config.put("enable.transactional.statestores", true); // or a crash would reload all IDs from the changelog
+    config.put("commit.interval.ms", 1000); // fewer transactions; a record waits for two of them
     config.put("default.key.serde", Serdes.ByteArraySerde.class);
     config.put("default.value.serde", Serdes.ByteArraySerde.class);
     config.put("metadata.max.age.ms", 10_000); // how soon the pattern finds a new site
@@ -255,7 +256,8 @@ public class MergeSites {
         applications.add(application);
       }
     }
-    Runtime.getRuntime().addShutdownHook(new Thread(() -> applications.forEach(KafkaStreams::close)));
+    var leave = CloseOptions.groupMembershipOperation(CloseOptions.GroupMembershipOperation.LEAVE_GROUP); // or a restart waits 45 s
+    Runtime.getRuntime().addShutdownHook(new Thread(() -> applications.forEach(application -> application.close(leave))));
     applications.forEach(KafkaStreams::start);
     exit("merging into " + failed.get() + " has failed");
   }
