@@ -59,3 +59,48 @@ func TestSenderHeaders(t *testing.T) {
 		})
 	}
 }
+
+// Each kind of message has the proven user in its key, also a rejected one that another gateway retries.
+func TestUserInKey(t *testing.T) {
+	for name, test := range map[string]struct {
+		change func(*setup)
+		key    string
+	}{
+		"password":          {func(c *setup) { c.Auth = anyUser{} }, "adam"},
+		"optional password": {func(c *setup) { c.Accounts = &directory{lateAuth: anyUser{}} }, "adam"},
+		"ignored password":  {func(c *setup) { c.Auth, c.Listeners[0].Passwords = anyUser{}, IgnorePasswords }, "#anonymous"},
+		"no users":          {func(*setup) {}, "#anonymous"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRoute := func(filter string) func(*setup) {
+				return func(c *setup) {
+					c.RouteList = []record.Route{{Filter: filter, Stream: "mqtt", Acks: metadata.AcksAll, Key: "{user}"}}
+				}
+			}
+			g := autoCommit(start(t, test.change, withRoute("plant/#")))
+			c := g.connect(packet.V311, "press-7", asUser("adam"), keepSession, withWill("plant/will", "gone", 1, false))
+			c.publish("plant/qos0", 0, 0)
+			c.publishAcked("plant/qos1", 1)
+			c.publishAcked("plant/retained", 2, retain)
+			c.publishAcked("unrouted", 3, retain)
+			c.publish("plant/qos2", 2, 4)
+			c.expectAck(packet.TypePubrec)
+			c.nc.Close()
+			await.True(t, func() bool { return len(g.store.records("mqtt")) == 5 }, "the will")
+			_, retried, err := start(t, withRoute("#")).NewJudge().Readmit(&g.wantKept(t, 1)[0], "retry-1")
+			await.NoError(t, err)
+
+			got := map[string]string{}
+			for _, r := range append(g.store.records("mqtt"), retried) {
+				got[header(&r, record.HeaderTopic)] = string(r.Key)
+			}
+			want := map[string]string{}
+			for _, topic := range []string{"plant/qos0", "plant/qos1", "plant/qos2", "plant/retained", "plant/will", "unrouted"} {
+				want[topic] = test.key
+			}
+			if diff := cmp.Diff(want, got); diff != "" {
+				t.Errorf("keys by topic (-want +got):\n%s", diff)
+			}
+		})
+	}
+}

@@ -45,14 +45,15 @@ func (j *Judge) Readmit(kept *batch.Record, retryID string) (metadata.PartitionI
 	if topic == "" {
 		return nowhere, record.Admitted(kept, &opts, retryID), err
 	}
-	d := new(j.router.resolve(topic, client))
+	user := record.UserOf(kept)
+	d := new(j.router.resolve(topic, origin{client, user}))
 	if d.route == nil {
 		return nowhere, record.Admitted(kept, &opts, retryID), cmp.Or(err, d.rejection())
 	}
 	if !d.route.AddsClient {
 		client = ""
 	}
-	opts = j.router.recordOptions(d, client, record.UserOf(kept))
+	opts = j.router.recordOptions(d, client, user)
 	return d.partition, record.Admitted(kept, &opts, retryID), err
 }
 

@@ -88,12 +88,12 @@ func (s *Server) settle(ctx context.Context, p metadata.PartitionID) {
 }
 
 // moved returns the channel that a message has to wait for, or nil if no change is moving its topic. topic must not be empty.
-func (r *routing) moved(topic, client string) <-chan struct{} {
+func (r *routing) moved(topic string, by origin) <-chan struct{} {
 	if r.previous == nil {
 		return nil
 	}
-	from := r.previous.resolve(topic, client).partition
-	if from == r.router.resolve(topic, client).partition {
+	from := r.previous.resolve(topic, by).partition
+	if from == r.router.resolve(topic, by).partition {
 		return nil
 	}
 	return r.settled[from]
@@ -107,8 +107,9 @@ func (c *conn) destination(r *routing, topic []byte) *destination {
 		c.routeCache = destinations{}
 		c.clock.lastRead = time.Now() // see timestampStep
 	}
-	d := c.routeCache.find(topic, c.router, c.client)
-	if settled := r.moved(d.topic, c.client); settled != nil {
+	from := origin{c.client, c.owner().ProvenUser()}
+	d := c.routeCache.find(topic, c.router, from)
+	if settled := r.moved(d.topic, from); settled != nil {
 		_ = chans.Await(c.ctx, settled) // the Appender may still take the message of a connection that has ended
 		c.clock.lastRead = time.Now()
 	}
@@ -119,7 +120,7 @@ func (c *conn) destination(r *routing, topic []byte) *destination {
 func (s *Server) Map(p *packet.Publish, rec *batch.Record) (metadata.PartitionID, error) {
 	r := s.routing.Load()
 	if len(p.Topic) > 0 {
-		if settled := r.moved(record.UnsafeString(p.Topic), ""); settled != nil {
+		if settled := r.moved(record.UnsafeString(p.Topic), origin{}); settled != nil {
 			<-settled
 		}
 	}

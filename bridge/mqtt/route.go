@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"cmp"
 	"fmt"
 	"strconv"
 	"strings"
@@ -35,6 +36,7 @@ const (
 	keyText keyKind = iota
 	keyTopic
 	keyClient
+	keyUser
 	keySparkplug
 	keyLevel
 )
@@ -105,12 +107,14 @@ func namedPart(name, site string) (keyPart, error) {
 		return keyPart{kind: keyTopic}, nil
 	case "clientid":
 		return keyPart{kind: keyClient}, nil
+	case "user":
+		return keyPart{kind: keyUser}, nil
 	case "sparkplug":
 		return keyPart{kind: keySparkplug}, nil
 	}
 	level, err := strconv.Atoi(name)
 	if err != nil || level < 1 || level > maxTopicLevels {
-		return keyPart{}, fmt.Errorf("{%s} is unknown: use {site}, {topic}, {clientid}, {sparkplug} or {1} to {%d}", name, maxTopicLevels)
+		return keyPart{}, fmt.Errorf("{%s} is unknown: use {site}, {topic}, {user}, {clientid}, {sparkplug} or {1} to {%d}", name, maxTopicLevels)
 	}
 	return keyPart{kind: keyLevel, level: level}, nil
 }
@@ -126,8 +130,18 @@ func (r *route) topicDecidesPartition() bool {
 	return r.keyIsTopic && !r.HasKafkaProducers
 }
 
+// origin holds what a key may say about the publisher of a message. It is zero if the publisher is unknown.
+type origin struct {
+	client string
+	user   string // see session.Owner.ProvenUser
+}
+
+// anonymousUser is the value of {user} for a publisher without a proven user. If that were empty, the publisher could spell
+// a user's key with its topic. No topic contains #, and no name in the user list starts with it.
+const anonymousUser = "#anonymous"
+
 // keyFor returns the key of a record, which is never empty.
-func (r *route) keyFor(topic, client string) (key []byte) {
+func (r *route) keyFor(topic string, from origin) (key []byte) {
 	for _, part := range r.key {
 		switch part.kind {
 		case keyText:
@@ -135,7 +149,9 @@ func (r *route) keyFor(topic, client string) (key []byte) {
 		case keyTopic:
 			key = append(key, topic...)
 		case keyClient:
-			key = append(key, client...)
+			key = append(key, from.client...)
+		case keyUser:
+			key = append(key, cmp.Or(from.user, anonymousUser)...)
 		case keySparkplug:
 			key = appendNode(key, topic)
 		case keyLevel:

@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -54,7 +55,7 @@ func TestRoutes(t *testing.T) {
 			{"$SYS/x", "", ""},
 			{"other", "", ""},
 		} {
-			d := cache.find([]byte(tc.topic), router, "me")
+			d := cache.find([]byte(tc.topic), router, origin{client: "me"})
 			type summary struct {
 				Topic, Stream, Key string
 				Unrouted           bool
@@ -70,10 +71,10 @@ func TestRoutes(t *testing.T) {
 
 func TestDefaultRoute(t *testing.T) {
 	router := newTestRouter(t, nil)
-	if d := router.resolve("a/b", "c"); d.partition.Stream != "mqtt" || string(d.key) != "a/b" {
+	if d := router.resolve("a/b", origin{client: "c"}); d.partition.Stream != "mqtt" || string(d.key) != "a/b" {
 		t.Errorf("got %+v, want stream mqtt, key a/b", d)
 	}
-	if d := router.resolve("$SYS/a", "c"); d.route != nil {
+	if d := router.resolve("$SYS/a", origin{client: "c"}); d.route != nil {
 		t.Error("there is a route for $SYS/a")
 	}
 }
@@ -84,7 +85,7 @@ func TestPartitionsOfRoute(t *testing.T) {
 	var cache destinations
 	for i := range 4 * maxDestinations {
 		topic := fmt.Appendf(nil, "dev/%d", i%(2*maxDestinations))
-		got := cache.find(topic, router, "me").partition.Partition
+		got := cache.find(topic, router, origin{client: "me"}).partition.Partition
 		if want := metadata.PartitionFor(topic, 4); got != want {
 			t.Errorf("%s goes to partition %d, want %d", topic, got, want)
 		}
@@ -110,7 +111,7 @@ func TestInvalidRoutes(t *testing.T) {
 	}{
 		"no stream":    {record.Route{Filter: "#", Stream: "absent"}, "does not exist"},
 		"open brace":   {record.Route{Filter: "#", Stream: "s", Key: "a{topic"}, "without a }"},
-		"unknown name": {record.Route{Filter: "#", Stream: "s", Key: "{user}"}, "{user} is unknown"},
+		"unknown name": {record.Route{Filter: "#", Stream: "s", Key: "{name}"}, "{name} is unknown"},
 		"level 0":      {record.Route{Filter: "#", Stream: "s", Key: "{0}"}, "{0} is unknown"},
 	} {
 		_, err := compileRoutes([]record.Route{tc.route}, fourPartitions, "")
@@ -124,7 +125,7 @@ func TestRoutingAllocatesNothing(t *testing.T) {
 	router, _ := NewRouter(nil, fourPartitions, "", nil)
 	var cache destinations
 	topic := []byte("plant/line3/temp")
-	if n := testing.AllocsPerRun(1000, func() { cache.find(topic, router, "me") }); n != 0 {
+	if n := testing.AllocsPerRun(1000, func() { cache.find(topic, router, origin{client: "me"}) }); n != 0 {
 		t.Errorf("%v allocations, want 0", n)
 	}
 }
@@ -192,11 +193,50 @@ func TestSubscriptionReadsFewPartitions(t *testing.T) {
 	for key, want := range map[string]int{"": 1, "{topic}": 1, "{1}": 4} {
 		r := newTestRouter(t, []record.Route{{Filter: "#", Stream: "s", Key: key}})
 		got := r.Partitions("a/b")
-		if len(got) != want || (want == 1 && got[0] != r.resolve("a/b", "").partition) {
+		if len(got) != want || (want == 1 && got[0] != r.resolve("a/b", origin{}).partition) {
 			t.Errorf("key %q: got %v, want %d partitions", key, got, want)
 		}
 		if all := r.Partitions("a/+"); len(all) != 4 {
 			t.Errorf("key %q: got %v for a/+, want 4 partitions", key, all)
 		}
+	}
+}
+
+// No choice of topic or client ID gives a publisher without a user the key of a user.
+func TestAnonymousKeyIsNoUsersKey(t *testing.T) {
+	texts := []string{"a", "adam", "adam/a", "a/adam", "adama", "aadam", "/a", "a/", "/"}
+	for _, template := range []string{"{user}", "{user}{topic}", "{topic}{user}", "{user}/{topic}", "{1}{user}{2}", "{clientid}{user}", "{user}{clientid}"} {
+		router := newTestRouter(t, []record.Route{{Filter: "#", Stream: "mqtt", Key: template}})
+		keysOf := func(user string) (keys []string) {
+			for _, topic := range texts {
+				for _, client := range texts {
+					keys = append(keys, string(router.resolve(topic, origin{client, user}).key))
+				}
+			}
+			return keys
+		}
+		adams := keysOf("adam")
+		for _, key := range keysOf("") {
+			if slices.Contains(adams, key) {
+				t.Errorf("%s: both adam and an anonymous client can have the key %q", template, key)
+			}
+		}
+	}
+}
+
+// A topic's messages may be in any partition if their key names the user. Those from a bridge have none.
+func TestRouteWithUserInKey(t *testing.T) {
+	router := newTestRouter(t, []record.Route{{Filter: "#", Stream: "mqtt", Key: "{user}", OmitsTopic: true}})
+	if got := router.Partitions("plant/temp"); len(got) != 4 {
+		t.Errorf("a subscriber reads %v, want all four partitions", got)
+	}
+	p := &packet.Publish{Topic: []byte("adam"), Payload: []byte("x"), QoS: 1}
+	p.Properties.AddUserProperty(record.HeaderUser, "adam")
+	var r batch.Record
+	if _, err := router.Map(p, &r); err != nil {
+		t.Fatal(err)
+	}
+	if diff := cmp.Diff(`#anonymous "x" [mqtt.topic=adam]`, describe(&r)); diff != "" {
+		t.Errorf("record from a bridge (-want +got):\n%s", diff)
 	}
 }

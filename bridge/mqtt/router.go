@@ -43,7 +43,7 @@ func (r *Router) Router() *Router { return r }
 func (r *Router) Routable() []metadata.PartitionID { return nil }
 
 // Map fills rec with a message from an external broker and returns its partition. rec shares memory with p.
-// The publisher is unknown, so {clientid} in a key expands to the empty string.
+// The publisher is unknown, so {clientid} in a key expands to the empty string, and {user} to anonymousUser.
 //
 // Map returns an error if the topic is empty, is reserved or matches no route. Retrying does not help in any
 // of these cases.
@@ -51,7 +51,7 @@ func (r *Router) Map(p *packet.Publish, rec *batch.Record) (metadata.PartitionID
 	if len(p.Topic) == 0 {
 		return metadata.PartitionID{}, errUnrouted
 	}
-	d := new(r.resolve(record.UnsafeString(p.Topic), ""))
+	d := new(r.resolve(record.UnsafeString(p.Topic), origin{}))
 	if d.route == nil {
 		return metadata.PartitionID{}, d.rejection()
 	}
@@ -77,7 +77,7 @@ func (r *Router) PartitionOf(topic string) metadata.PartitionID {
 	if topic == "" {
 		return metadata.PartitionID{}
 	}
-	return r.resolve(topic, "").partition
+	return r.resolve(topic, origin{}).partition
 }
 
 // recordOptions returns the key and headers for records sent to d. If client is not "", the client ID is included as a
@@ -102,14 +102,14 @@ type destination struct {
 }
 
 // resolve returns the destination for a topic, which must not be empty.
-func (r *Router) resolve(topic, client string) destination {
+func (r *Router) resolve(topic string, from origin) destination {
 	d := destination{topic: topic}
 	i := slices.IndexFunc(r.routes, func(r *route) bool { return packet.Match(r.Filter, topic) })
 	if i < 0 || isReserved(topic) {
 		return d
 	}
 	d.route = r.routes[i]
-	d.key = d.route.keyFor(topic, client)
+	d.key = d.route.keyFor(topic, from)
 	d.partition = d.route.partition(d.key)
 	return d
 }
@@ -127,7 +127,7 @@ func (r *Router) Partitions(filter string) (ids []metadata.PartitionID) {
 		return nil
 	}
 	if packet.ValidTopic(filter) { // the filter has no wildcards
-		if d := r.resolve(filter, ""); d.route != nil && d.route.topicDecidesPartition() {
+		if d := r.resolve(filter, origin{}); d.route != nil && d.route.topicDecidesPartition() {
 			return r.withCommands(d.partition)
 		}
 	}
@@ -183,9 +183,9 @@ const (
 )
 
 // find returns the destination for a topic. It is valid until the next call.
-func (ds *destinations) find(topic []byte, router *Router, client string) *destination {
+func (ds *destinations) find(topic []byte, router *Router, from origin) *destination {
 	if len(topic) > maxDestinationTopic {
-		ds.long = new(router.resolve(string(topic), client))
+		ds.long = new(router.resolve(string(topic), from))
 		return ds.long
 	}
 	h := topicHash(topic)
@@ -200,7 +200,7 @@ func (ds *destinations) find(topic []byte, router *Router, client string) *desti
 		ds.grow()
 		d = &ds.slots[h&uint32(len(ds.slots)-1)]
 	}
-	*d = router.resolve(string(topic), client)
+	*d = router.resolve(string(topic), from)
 	return d
 }
 

@@ -361,7 +361,7 @@ func (s *Server) LivePositions() map[metadata.PartitionID]int64 { return s.fanou
 // PublishWill implements session.Publish.
 func (s *Server) PublishWill(ctx context.Context, client string, o session.Owner, w *session.Will, done func(error)) {
 	router := s.router()
-	d := new(router.resolve(string(w.Message.Topic), client))
+	d := new(router.resolve(string(w.Message.Topic), origin{client, o.ProvenUser()}))
 	err := d.rejection()
 	if s.isRemoved(o) {
 		s.rejectWill(client, o, w, auth.ErrUserRemoved)

@@ -10,9 +10,10 @@ type Route struct {
 	Filter string `toml:"filter"` // MQTT topic filter
 	Stream string `toml:"stream"`
 
-	// Key is the template for the key of the record. It may contain {site}, {topic}, {clientid}, {sparkplug} for
-	// the edge node of a Sparkplug topic, and {1}, {2}, ... for a level of the topic, which is empty if the topic
-	// has fewer levels. If the result is empty, the key is the topic. Records with the same key keep their order.
+	// Key is the template for the key of the record. It may contain {site}, {topic}, {clientid}, {user} for the
+	// publisher's proven user or else "#anonymous", {sparkplug} for the edge node of a Sparkplug topic, and {1}, {2}, ...
+	// for a level of the topic, which is empty if the topic has fewer levels. If the result is empty, the key is the
+	// topic. Records with the same key keep their order.
 	Key string `toml:"key"`
 
 	Tombstone bool          `toml:"tombstone"` // an empty payload becomes a null value
