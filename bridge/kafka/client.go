@@ -14,6 +14,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"cistern/bridge/auth/certs"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/transport/rpc"
 )
@@ -175,6 +176,7 @@ func (c *Client) startTLS(ctx context.Context, nc net.Conn, addr string) (net.Co
 		}
 		cfg.ServerName = host
 	}
+	certs.AcceptCommonName(cfg)
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.DialTimeout)
 	defer cancel()
 	tc := tls.Client(nc, cfg)

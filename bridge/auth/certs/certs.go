@@ -7,9 +7,12 @@ import (
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -142,7 +145,7 @@ func (c Client) Load() (*tls.Config, error) {
 		config.MinVersion = tls.VersionTLS13
 	}
 	if c.SkipHostnameCheck {
-		CheckNameWith(config, func(*x509.Certificate) bool { return true })
+		checkNameWith(config, func(*x509.Certificate) bool { return true })
 	}
 	if c.CertFile == "" {
 		return config, nil
@@ -157,15 +160,46 @@ func (c Client) Load() (*tls.Config, error) {
 	return config, nil
 }
 
-// CheckNameWith replaces the server name check in config with expected. The certificate chain is still
+// AcceptCommonName makes config accept a server certificate that has config.ServerName only as its common name, provided
+// that ca_file is set. Go rejects such certificates, but Mosquitto, Java and librdkafka accept them, and most guides to
+// setting up a private CA produce them. Public CAs do not. The certificate chain is still verified.
+//
+// Call it on a copy of the config for each connection, once ServerName is set.
+func AcceptCommonName(config *tls.Config) {
+	host := config.ServerName
+	checksName := host != "" && !config.InsecureSkipVerify
+	if config.RootCAs == nil || !checksName {
+		return
+	}
+	checkNameWith(config, func(leaf *x509.Certificate) bool {
+		if hasAltNames(leaf) {
+			return leaf.VerifyHostname(host) == nil
+		}
+		name := leaf.Subject.CommonName // it may be an IP address, or have a wildcard
+		return name == host || (&x509.Certificate{DNSNames: []string{name}}).VerifyHostname(host) == nil
+	})
+}
+
+var oidSubjectAltName = asn1.ObjectIdentifier{2, 5, 29, 17}
+
+// hasAltNames reports whether a certificate has subject alternative names of any kind, even of one that Go does not parse.
+func hasAltNames(cert *x509.Certificate) bool {
+	return slices.ContainsFunc(cert.Extensions, func(e pkix.Extension) bool { return e.Id.Equal(oidSubjectAltName) })
+}
+
+// checkNameWith replaces the server name check in config with expected. The certificate chain is still
 // verified. The handshake fails with a [*tls.CertificateVerificationError] if either check fails.
-func CheckNameWith(config *tls.Config, expected func(leaf *x509.Certificate) bool) {
+func checkNameWith(config *tls.Config, expected func(leaf *x509.Certificate) bool) {
 	roots := config.RootCAs
 	next := config.VerifyConnection
 	config.InsecureSkipVerify = true // crypto/tls has no way to skip only the name check
 	config.VerifyConnection = func(s tls.ConnectionState) error {
 		leaf := s.PeerCertificates[0] // never empty on a client
-		_, err := leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: newCertPool(s.PeerCertificates[1:])})
+		options := x509.VerifyOptions{Roots: roots, Intermediates: newCertPool(s.PeerCertificates[1:])}
+		if config.Time != nil {
+			options.CurrentTime = config.Time()
+		}
+		_, err := leaf.Verify(options)
 		if err == nil && !expected(leaf) {
 			err = x509.HostnameError{Certificate: leaf, Host: config.ServerName}
 		}

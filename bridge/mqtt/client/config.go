@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"net"
 	"net/url"
@@ -85,23 +84,13 @@ func (c *Config) open(ctx context.Context) (net.Conn, error) {
 	protocols := c.protocols()
 	config := c.TLS.Clone()
 	config.NextProtos = protocols
+	certs.AcceptCommonName(config)
 	nc, err := c.openTLS(ctx, config)
 	if isGuess := c.ALPN == "" && len(protocols) > 0; isGuess && rejectsALPN(err) { // an HTTPS proxy may reject protocols that it does not know
 		config.NextProtos = nil
 		nc, err = c.openTLS(ctx, config)
 	}
-	if hostErr, ok := errors.AsType[x509.HostnameError](err); ok && config.RootCAs != nil && hasOnlyCommonName(hostErr.Certificate, config.ServerName) {
-		certs.CheckNameWith(config, func(leaf *x509.Certificate) bool { return hasOnlyCommonName(leaf, config.ServerName) })
-		return c.openTLS(ctx, config)
-	}
 	return nc, err
-}
-
-// hasOnlyCommonName reports whether a certificate has host as its common name and no subject alternative
-// names. Go rejects such certificates, but Mosquitto accepts them, and most guides to setting up a private CA
-// produce them. Public CAs do not, so Open accepts them only if they are signed by a CA in ca_file.
-func hasOnlyCommonName(leaf *x509.Certificate, host string) bool {
-	return len(leaf.DNSNames)+len(leaf.IPAddresses) == 0 && strings.EqualFold(leaf.Subject.CommonName, host)
 }
 
 // ALPN protocol names.
