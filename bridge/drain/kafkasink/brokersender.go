@@ -10,6 +10,7 @@ import (
 
 	"cistern/bridge/kafka"
 	"cistern/gossip/base/chans"
+	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 )
 
@@ -157,7 +158,8 @@ func (s *brokerSender) dequeue() (batches []*producerBatch, size int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	available, starved := s.window.available()
-	limit := min(available, s.window.requestBytes(), s.sink.cfg.RequestBytes)
+	limit := min(available, s.window.requestBytes())
+	framed := 0 // size, plus the batches' framing
 	type topicPartition struct {
 		topic     string
 		partition int32
@@ -172,7 +174,7 @@ func (s *brokerSender) dequeue() (batches []*producerBatch, size int) {
 			remaining = append(remaining, p)
 			continue
 		}
-		fits := size+bytes <= limit
+		fits := size+bytes <= limit && framed+p.framedBytes() <= s.sink.cfg.RequestBytes
 		if len(batches) == 0 {
 			fits = starved || bytes <= available
 			// Smaller batches may overtake a backlog, but only while the backlog's sender has other batches
@@ -184,6 +186,7 @@ func (s *brokerSender) dequeue() (batches []*producerBatch, size int) {
 		} else {
 			batches = append(batches, p)
 			size += bytes
+			framed += p.framedBytes()
 			p.held = p.sender.isSerial() && p.sender.inFlight > 0
 			p.sender.inFlight++
 		}
@@ -274,6 +277,24 @@ func (s *brokerSender) fail(batches []*producerBatch, err error) {
 	s.lost = true
 	s.mu.Unlock()
 	for _, p := range batches {
-		p.done(-1, classify(err))
+		p.done(-1, classify(p.withSizeHint(err)))
 	}
+}
+
+// framedBytes returns the most that a batch adds to a Produce request, which is when no other batch has its topic.
+func (p *producerBatch) framedBytes() int {
+	const framing = 16 // the partition's number, three lengths, and two empty lists of tagged fields
+	return len(p.batch.Bytes) + len(p.batch.Topic) + framing
+}
+
+// withSizeHint adds a hint to the error of a request without a response, if the batch's size may be the reason. Such a
+// batch holds one record, since the drain splits larger ones. It has to be tried, because Apache Kafka may accept it. And
+// a closed connection does not prove a rejection, so only an operator may give it up.
+func (p *producerBatch) withSizeHint(err error) error {
+	headerBytes := 32 + len(p.sender.sink.cfg.Client.ClientID)
+	if headerBytes+p.framedBytes() <= serviceRequestBytes {
+		return err
+	}
+	return fmt.Errorf("the next record takes %s bytes, and Event Hubs closes the connection after a request of more than %s: "+
+		"if that is the upstream, discard the record with `cistern drain skip` (%w)", human.Count(len(p.batch.Bytes)), human.Count(serviceRequestBytes), err)
 }

@@ -15,7 +15,7 @@ import (
 // A request contains the oldest batch of each partition, as many as fit. No batch overtakes an earlier one of
 // the same partition.
 func TestDequeueBatchesForRequest(t *testing.T) {
-	s := &brokerSender{window: newWindow(1000, time.Second), sink: &Sink{cfg: Config{RequestBytes: 100}}}
+	s := &brokerSender{window: newWindow(1000, time.Second), sink: &Sink{cfg: Config{RequestBytes: 130}}} // two batches have 34 bytes of framing
 	add := func(name string, partition int32, size int) {
 		s.queue = append(s.queue, &producerBatch{sender: &sender{}, batch: kafka.Batch{Topic: name, Partition: partition, Bytes: make([]byte, size)}})
 	}

@@ -17,7 +17,7 @@
 //	┌ sensors/0 ┐  Send: header rewritten   ┌ queue, order of Send ┐   one connection,
 //	│ pid 17    │──────────────────────────▶│ one batch of each    │──▶ up to 16 requests
 //	├ sensors/1 ┤                           │ partition in a       │    in flight, as many
-//	│ pid 18    │──────────────────────────▶│ request, ≤ 1 MiB     │    bytes as a window
+//	│ pid 18    │──────────────────────────▶│ request, ≤ 1 MB      │    bytes as a window
 //	└───────────┘                           └──────────────────────┘    allows
 //
 // Live and backfill flows use separate connections, so that new records don't queue behind a backlog. A

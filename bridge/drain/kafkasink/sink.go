@@ -19,8 +19,12 @@ import (
 
 // Limits of the sink.
 const (
-	// RequestBytesDefault is the default size limit of a Produce request. A single batch may exceed it.
-	RequestBytesDefault = 1 << 20
+	// RequestBytesDefault is the default size limit of the batches in a Produce request, including their framing. Only a
+	// request with a single batch may exceed it. The rest of serviceRequestBytes suffices for the request's header, even
+	// with the longest client ID.
+	RequestBytesDefault = metadata.MaxBatchBytes
+	// serviceRequestBytes is the largest request that Azure Event Hubs accepts. It closes the connection after a larger one.
+	serviceRequestBytes = 1_046_528
 	// MaxRequestsInFlight is the maximum number of outstanding requests on a connection. It is more than one
 	// partition needs, so that a partition's new records rarely have to wait for responses to other
 	// partitions.
