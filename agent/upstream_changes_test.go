@@ -144,8 +144,7 @@ func TestMisplacedKeysAreReported(t *testing.T) {
 		{6, 6, 6, ""},
 		{6, 3, 3, ""}, // the same hash modulo 6, and then modulo 3
 		{1, 12, 12, "writes to 1 of 12 partitions"},
-		{4, 12, 12, "writes to 4 of 12 partitions"},
-		{5, 3, 3, "puts keys in other partitions"},
+		{4, 4, 12, "writes to 4 of 12 partitions"},
 		{6, 1, 6, "writes to 1 of 6 partitions"},
 		{3, 3, 6, "writes to 3 of 6 partitions"},
 	} {
@@ -171,6 +170,51 @@ func TestMisplacedKeysAreReported(t *testing.T) {
 	}
 }
 
+// An edited config file gets past `config set`, but not past the drain.
+func TestMisplacingStreamWaits(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct{ stream, topic int }{{4, 12}, {5, 3}} {
+		t.Run(fmt.Sprint(test), func(t *testing.T) {
+			t.Parallel()
+			k := newManagedKafka(t, "a")
+			k.create("mqtt", int32(test.topic))
+			toml := k.uplink() + routedStream("s", test.stream)
+			g := newEditedGateway(t, toml)
+			g.fill(t, "s", "1")
+			want := fmt.Sprintf(`stream "s" has %d partitions, but topic "mqtt" has %d`, test.stream, test.topic)
+			await.True(t, func() bool { return strings.Contains(g.details(api.DrainStopped), want) }, "the drain to stop")
+			wantText(t, "check", g.checkTopics(toml), "FAILED: "+want)
+			wantText(t, "note", strings.Join(g.Status().Uplink.Misplaced, ""), "")
+			k.awaitRecords("mqtt", 0)
+
+			toml = strings.Replace(toml, "topic = 'mqtt'", "topic = 'new'", 1)
+			next := g.parse(toml)
+			await.NoError(t, g.upstream.CheckNewTopics(t.Context(), &next))
+			g.restart(toml)
+			k.awaitRecords("new", int64(test.stream))
+			if got, want := k.ends("new"), slices.Repeat([]int64{1}, test.stream); !slices.Equal(got, want) {
+				t.Errorf("got end offsets %d, want %d", got, want)
+			}
+		})
+	}
+}
+
+// Nobody is told to enlarge a topic for one stream at the cost of another.
+func TestStreamsShareCreatedTopic(t *testing.T) {
+	t.Parallel()
+	k := newManagedKafka(t, "a", kfake.DefaultNumPartitions(12))
+	toml := k.uplink() + strings.Replace(routedStream("four", 4), "'#'", "'four/#'", 1) + routedStream("six", 6)
+	g := newEditedGateway(t, toml)
+	g.fill(t, "six", "1")
+	k.awaitRecords("mqtt", 6)
+	wantText(t, "check", g.checkTopics(toml), "")
+	g.fill(t, "four", "1")
+	k.awaitRecords("mqtt", 10)
+	if got, want := k.ends("mqtt"), []int64{5, 5}; !slices.Equal(got, want) {
+		t.Errorf("got end offsets %d, want %d", got, want)
+	}
+}
+
 func TestMisplacedKeysOfKafkaClients(t *testing.T) {
 	t.Parallel()
 	k := newManagedKafka(t, "a")
@@ -193,7 +237,8 @@ func TestMorePartitions(t *testing.T) {
 		t.Helper()
 		next := g.parse(k.uplink() + streams)
 		err := g.upstream.CheckNewTopics(t.Context(), &next)
-		if errors.Is(err, kafkasink.ErrMisplacesKeys) != (want != "") || !strings.Contains(fmt.Sprint(err), want) {
+		isRefused := errors.Is(err, kafkasink.ErrMisplacesKeys) || errors.Is(err, kafkasink.ErrPartitionCount)
+		if isRefused != (want != "") || !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%q: got %v, want %q", streams, err, want)
 		}
 	}
@@ -207,7 +252,7 @@ func TestMorePartitions(t *testing.T) {
 
 	_, err := k.UpdatePartitions(t.Context(), 6, "mqtt")
 	await.NoError(t, err)
-	wantRefusal(routedStream("four", 4), "4 of 6 partitions")
+	wantRefusal(routedStream("four", 4), "To store its records until then, add --force")
 	wantRefusal(routedStream("one", 1), "")
 	wantRefusal(routedStream("six", 6), "")
 
@@ -251,7 +296,7 @@ topic = 'shared'`)
 	for _, test := range []struct {
 		stream, topic string
 		partitions    int
-	}{{"mqtt", "plant.mqtt", 1}, {"three", "plant.three", 3}, {"shared", "shared", 12}} {
+	}{{"mqtt", "plant.mqtt", 1}, {"three", "plant.three", 3}, {"shared", "shared", 1}} {
 		g.fill(t, test.stream, "1")
 		k.awaitRecords(test.topic, int64(g.stream(test.stream).Partitions))
 		if got := len(k.ends(test.topic)); got != test.partitions {

@@ -1,7 +1,6 @@
 package uplink
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -110,7 +109,11 @@ func (u *Upstream) CheckNewTopics(ctx context.Context, next *config.Config) erro
 		if topic == "" || !isNew {
 			continue
 		}
-		switch err := sink.CheckTopic(ctx, s, cmp.Or(s.Topic, then.Topic), then.CreateTopics); {
+		goesElsewhere := func(o metadata.StreamConfig) bool { return next.TopicOf(o) != topic }
+		inUse := slices.DeleteFunc(forCheck(next).streamsInUse(), goesElsewhere)
+		switch err := sink.CheckTopic(ctx, topic, s, inUse, then.CreateTopics); {
+		case errors.Is(err, kafkasink.ErrPartitionCount):
+			return fmt.Errorf("%w. To store its records until then, add --force", err)
 		case errors.Is(err, kafkasink.ErrMisplacesKeys):
 			return fmt.Errorf("%w. If no consumer joins by key, add --force", err)
 		case err != nil:

@@ -46,10 +46,10 @@ func TestClient(t *testing.T) {
 			if cluster.ID != "the-cluster" || len(cluster.Brokers) != 3 || !errors.Is(cluster.Topics["made"].Err, kerr.UnknownTopicOrPartition) {
 				t.Errorf("metadata before CreateTopic: got %+v, want no topic", cluster)
 			}
-			if _, err := c.CreateTopic(ctx, NewTopic{Name: "made", MinPartitions: 4}); err != nil {
+			if _, err := c.CreateTopic(ctx, NewTopic{Name: "made", Partitions: 4}); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := c.CreateTopic(ctx, NewTopic{Name: "made", MinPartitions: 4}); !errors.Is(err, kerr.TopicAlreadyExists) {
+			if _, err := c.CreateTopic(ctx, NewTopic{Name: "made", Partitions: 4}); !errors.Is(err, kerr.TopicAlreadyExists) {
 				t.Errorf("creating an existing topic: got %v, want TOPIC_ALREADY_EXISTS", err)
 			}
 			if cluster, err = c.Metadata(ctx, "made"); err != nil || len(cluster.Topics["made"].Partitions) != 4 {

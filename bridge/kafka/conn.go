@@ -150,6 +150,9 @@ func (c *Conn) write(req kmsg.Request, o SendOptions, done func(kmsg.Response, e
 		return fmt.Errorf("broker %s: %w", c.name(), err)
 	}
 	req.SetVersion(version)
+	if m, ok := req.(*kmsg.MetadataRequest); ok {
+		avoidCreation(m)
+	}
 	maxSize := MaxResponseBytes
 	if kmsg.Key(req.Key()) == kmsg.Fetch {
 		maxSize = MaxFetchResponseBytes

@@ -14,7 +14,7 @@ import (
 const (
 	// createTimeout is the time that the controller is given to create a topic.
 	createTimeout = 15 * time.Second
-	// clusterDefault requests the cluster's default partition count or replication factor.
+	// clusterDefault requests the cluster's default replication factor.
 	clusterDefault = -1
 	// minDefaultsVersion is the first version of CreateTopics that accepts clusterDefault (KIP-464).
 	minDefaultsVersion = 4
@@ -40,14 +40,12 @@ func Preferred(settings []Setting) (first []Setting) {
 // NewTopic describes a topic for [Client.CreateTopic].
 type NewTopic struct {
 	Name string
-	// Partitions is the number of partitions. If it is 0, the topic is created with the cluster's default or
-	// MinPartitions, whichever is larger.
-	Partitions, MinPartitions int32
+	// Partitions is the number of partitions, at least 1. The cluster's default would rarely suit the writer's keys.
+	Partitions int32
 	// Settings are applied on a best-effort basis, because every hosted service rejects different ones. A
 	// name may appear more than once, in which case the first value that the cluster accepts is used.
 	Settings []Setting
-	// DryRun makes the cluster validate the request without creating anything. It fails with ErrTooOld if the
-	// cluster does not support CreateTopics.
+	// DryRun makes the cluster validate the request without creating anything.
 	DryRun bool
 }
 
@@ -58,32 +56,28 @@ func (t NewTopic) Rejected(applied []Setting) []Setting {
 }
 
 // CreateTopic creates a topic with the cluster's default replication factor and as many of t.Settings as the
-// cluster accepts. It returns the settings that were applied. If the cluster does not support CreateTopics,
-// it falls back to automatic topic creation, which uses the cluster's defaults for everything.
+// cluster accepts. It returns the settings that were applied.
 //
-// It returns [kerr.TopicAlreadyExists] if the topic exists, and [ErrTooOld] if the cluster supports neither
-// method. If the cluster rejects the request with a message, the error is a [*Rejection].
+// It returns [kerr.TopicAlreadyExists] if the topic exists, and [ErrTooOld] if the cluster does not support
+// CreateTopics. If the cluster rejects the request with a message, the error is a [*Rejection].
 func (c *Client) CreateTopic(ctx context.Context, t NewTopic) (applied []Setting, err error) {
 	versions, err := c.Versions(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("creating topic %q: %w", t.Name, err)
 	}
 	version, ok := versions[kmsg.CreateTopics]
-	if !ok && t.DryRun {
-		return nil, fmt.Errorf("creating topic %q: %w: CreateTopics", t.Name, ErrTooOld)
-	}
 	if !ok {
-		return nil, c.autoCreate(ctx, t.Name)
+		return nil, fmt.Errorf("creating topic %q: %w: CreateTopics", t.Name, ErrTooOld)
 	}
 	base, err := c.topicRequest(ctx, t, version)
 	if err != nil {
 		return nil, err
 	}
 	applied = Preferred(t.Settings)
-	_, err = c.createTopic(ctx, base, applied, t.DryRun)
+	err = c.createTopic(ctx, base, applied, t.DryRun)
 	if len(applied) > 0 && maybeSettingError(err) {
 		if applied, err = c.acceptedSettings(ctx, base, t.Settings); err == nil {
-			_, err = c.createTopic(ctx, base, applied, t.DryRun)
+			err = c.createTopic(ctx, base, applied, t.DryRun)
 		}
 	}
 	if err != nil {
@@ -97,25 +91,14 @@ func (c *Client) CreateTopic(ctx context.Context, t NewTopic) (applied []Setting
 func (c *Client) topicRequest(ctx context.Context, t NewTopic, version int16) (kmsg.CreateTopicsRequestTopic, error) {
 	base := kmsg.NewCreateTopicsRequestTopic()
 	base.Topic = t.Name
-	base.NumPartitions = clusterDefault
+	base.NumPartitions = t.Partitions
 	base.ReplicationFactor = clusterDefault
 	if version < minDefaultsVersion {
 		cluster, err := c.Metadata(ctx)
 		if err != nil {
 			return base, fmt.Errorf("creating topic %q: %w", t.Name, err)
 		}
-		base.NumPartitions = 1
 		base.ReplicationFactor = int16(min(len(cluster.Brokers), fallbackReplicas))
-	}
-	switch {
-	case t.Partitions > 0:
-		base.NumPartitions = t.Partitions
-	case t.MinPartitions > 1:
-		defaultPartitions, err := c.createTopic(ctx, base, nil, true)
-		if err != nil && !maybeSettingError(err) { // a policy may reject the default but accept the minimum
-			return base, err
-		}
-		base.NumPartitions = max(defaultPartitions, t.MinPartitions)
 	}
 	return base, nil
 }
@@ -128,7 +111,7 @@ func (c *Client) acceptedSettings(ctx context.Context, base kmsg.CreateTopicsReq
 			continue
 		}
 		with := append(slices.Clip(accepted), s)
-		switch _, err := c.createTopic(ctx, base, with, true); {
+		switch err := c.createTopic(ctx, base, with, true); {
 		case err == nil:
 			accepted = with
 		case !maybeSettingError(err):
@@ -155,8 +138,8 @@ func maybeSettingError(err error) bool {
 }
 
 // createTopic sends one CreateTopics request. If validateOnly is set, the cluster only checks that it could
-// create the topic. partitions is -1 if the cluster does not report the count.
-func (c *Client) createTopic(ctx context.Context, t kmsg.CreateTopicsRequestTopic, settings []Setting, validateOnly bool) (partitions int32, err error) {
+// create the topic.
+func (c *Client) createTopic(ctx context.Context, t kmsg.CreateTopicsRequestTopic, settings []Setting, validateOnly bool) error {
 	for _, s := range settings {
 		t.Configs = append(t.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: s.Name, Value: &s.Value})
 	}
@@ -166,7 +149,7 @@ func (c *Client) createTopic(ctx context.Context, t kmsg.CreateTopicsRequestTopi
 	req.Topics = append(req.Topics, t)
 	resp, err := requestController[*kmsg.CreateTopicsResponse](ctx, c, req)
 	if err != nil {
-		return -1, fmt.Errorf("creating topic %q: %w", t.Topic, err)
+		return fmt.Errorf("creating topic %q: %w", t.Topic, err)
 	}
 	for _, created := range resp.Topics {
 		if created.Topic != t.Topic {
@@ -176,26 +159,9 @@ func (c *Client) createTopic(ctx context.Context, t kmsg.CreateTopicsRequestTopi
 		if err != nil && created.ErrorMessage != nil {
 			err = &Rejection{err, *created.ErrorMessage}
 		}
-		return created.NumPartitions, err
-	}
-	return -1, missingPartitionError("CreateTopics", t.Topic, -1)
-}
-
-// autoCreate sends a Metadata request that creates the topic if the cluster has auto.create.topics.enable
-// set.
-func (c *Client) autoCreate(ctx context.Context, name string) error {
-	cluster, err := c.metadata(ctx, []string{name}, true)
-	if err != nil {
-		return fmt.Errorf("creating topic %q: %w", name, err)
-	}
-	switch err := cluster.Topics[name].Err; {
-	case errors.Is(err, kerr.UnknownTopicOrPartition):
-		return fmt.Errorf("creating topic %q: %w: CreateTopics", name, ErrTooOld)
-	case errors.Is(err, kerr.LeaderNotAvailable): // the topic is being created
-		return nil
-	default:
 		return err
 	}
+	return missingPartitionError("CreateTopics", t.Topic, -1)
 }
 
 // requestController sends req to the controller, or to any broker if the controller is unknown. In KRaft

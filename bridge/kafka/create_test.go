@@ -9,6 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
+
+	"cistern/gossip/base/await"
 )
 
 // upToVersion returns an option that caps the brokers' version of a request. A version of -1 disables the
@@ -46,17 +48,11 @@ func wantPartitions(t *testing.T, c *Client, topic string, want int) {
 
 func TestCreateTopicPartitions(t *testing.T) {
 	c, _ := newClient(t, kfake.NumBrokers(1), kfake.DefaultNumPartitions(3))
-	for want, topics := range map[int][]NewTopic{
-		1: {{Name: "exactly-one", Partitions: 1}},
-		3: {{Name: "any"}, {Name: "one", MinPartitions: 1}, {Name: "two", MinPartitions: 2}},
-		4: {{Name: "four", MinPartitions: 4}},
-	} {
-		for _, topic := range topics {
-			if _, err := c.CreateTopic(t.Context(), topic); err != nil {
-				t.Fatal(err)
-			}
-			wantPartitions(t, c, topic.Name, want)
+	for name, partitions := range map[string]int32{"fewer": 1, "more": 4} {
+		if _, err := c.CreateTopic(t.Context(), NewTopic{Name: name, Partitions: partitions}); err != nil {
+			t.Fatal(err)
 		}
+		wantPartitions(t, c, name, int(partitions))
 	}
 }
 
@@ -92,7 +88,7 @@ func TestCreateTopicRejectedForAnotherReason(t *testing.T) {
 	for _, want := range []*kerr.Error{kerr.PolicyViolation, kerr.TopicAuthorizationFailed} {
 		c, cluster := newClient(t, kfake.NumBrokers(1))
 		rejectTopics(cluster, want, func(kmsg.CreateTopicsRequestTopic) bool { return true })
-		if _, err := c.CreateTopic(t.Context(), NewTopic{Name: "made", Settings: []Setting{{"segment.ms", "1"}}}); !errors.Is(err, want) {
+		if _, err := c.CreateTopic(t.Context(), NewTopic{Name: "made", Partitions: 1, Settings: []Setting{{"segment.ms", "1"}}}); !errors.Is(err, want) {
 			t.Errorf("got %v, want %v", err, want)
 		}
 	}
@@ -104,21 +100,43 @@ func TestCreateTopicOnOldBrokers(t *testing.T) {
 		rejectTopics(cluster, kerr.InvalidPartitions, func(topic kmsg.CreateTopicsRequestTopic) bool {
 			return topic.NumPartitions < 1 || topic.ReplicationFactor != 2
 		})
-		if _, err := c.CreateTopic(t.Context(), NewTopic{Name: "made"}); err != nil {
+		if _, err := c.CreateTopic(t.Context(), NewTopic{Name: "made", Partitions: 1}); err != nil {
 			t.Error(err)
 		}
 	})
-	t.Run("automatic creation", func(t *testing.T) {
-		c, _ := newClient(t, kfake.NumBrokers(1), kfake.DefaultNumPartitions(2), kfake.AllowAutoTopicCreation(), upToVersion(kmsg.CreateTopics, -1))
-		if _, err := c.CreateTopic(t.Context(), NewTopic{Name: "made"}); err != nil {
-			t.Error(err)
-		}
-		wantPartitions(t, c, "made", 2)
-	})
-	t.Run("no creation", func(t *testing.T) {
-		c, _ := newClient(t, kfake.NumBrokers(1), upToVersion(kmsg.CreateTopics, -1))
-		if _, err := c.CreateTopic(t.Context(), NewTopic{Name: "made"}); !errors.Is(err, ErrTooOld) {
-			t.Errorf("got %v, want ErrTooOld", err)
-		}
-	})
+}
+
+// A broker would create the topic with its default partition count.
+func TestNoRequestCreatesTopicAutomatically(t *testing.T) {
+	for name, versions := range map[string]kfake.Opt{
+		"no CreateTopics": upToVersion(kmsg.CreateTopics, -1),
+		"old Metadata":    upToVersion(kmsg.Metadata, minNoCreateVersion-1),
+	} {
+		t.Run(name, func(t *testing.T) {
+			c, cluster := newClient(t, kfake.NumBrokers(1), kfake.SeedTopics(2, "present", "other"), versions)
+			cluster.ControlKey(kmsg.Metadata.Int16(), func(r kmsg.Request) (kmsg.Response, error, bool) {
+				cluster.KeepControl()
+				req := r.(*kmsg.MetadataRequest)
+				if mayCreate := req.AllowAutoTopicCreation || req.Version < minNoCreateVersion; mayCreate && len(req.Topics) > 0 {
+					t.Errorf("a Metadata request of version %d may create %s", req.Version, *req.Topics[0].Topic)
+				}
+				return nil, nil, false
+			})
+			got, err := c.Metadata(t.Context(), "present", "missing")
+			await.NoError(t, err)
+			if len(got.Topics) != 2 || !errors.Is(got.Topics["missing"].Err, kerr.UnknownTopicOrPartition) {
+				t.Errorf("got %+v, want the two topics, of which one is unknown", got.Topics)
+			}
+			wantPartitions(t, c, "present", 2)
+			details, err := c.DescribeTopic(t.Context(), "missing")
+			await.NoError(t, err)
+			if !errors.Is(details.Err, kerr.UnknownTopicOrPartition) {
+				t.Errorf("DescribeTopic: got %v, want %v", details.Err, kerr.UnknownTopicOrPartition)
+			}
+			_, err = c.CreateTopic(t.Context(), NewTopic{Name: "missing", Partitions: 1})
+			if errors.Is(err, ErrTooOld) != (name == "no CreateTopics") {
+				t.Errorf("CreateTopic: got %v", err)
+			}
+		})
+	}
 }

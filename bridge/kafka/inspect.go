@@ -53,25 +53,13 @@ type TopicDetails struct {
 	Replicas, InSync int
 }
 
-// minNoCreateVersion is the first version of Metadata that lets a client ask for a topic without
-// creating it.
-const minNoCreateVersion = 4
-
 // DescribeTopic returns the details of a topic without creating it. err is set only if the request fails (see
 // the package documentation). An error about the topic itself, such as [kerr.UnknownTopicOrPartition], is
 // reported in Topic.Err.
 func (c *Client) DescribeTopic(ctx context.Context, name string) (d TopicDetails, err error) {
-	versions, err := c.Versions(ctx)
-	if err != nil {
-		return d, err
-	}
 	req := kmsg.NewPtrMetadataRequest()
-	req.AllowAutoTopicCreation = false
 	req.IncludeTopicAuthorizedOperations = true
-	mayCreate := versions[kmsg.Metadata] < minNoCreateVersion
-	if !mayCreate { // otherwise request all topics
-		req.Topics = []kmsg.MetadataRequestTopic{{Topic: &name}}
-	}
+	req.Topics = []kmsg.MetadataRequestTopic{{Topic: &name}}
 	resp, err := requestAny[*kmsg.MetadataResponse](ctx, c, req)
 	if err != nil {
 		return d, err
@@ -92,8 +80,8 @@ func (c *Client) DescribeTopic(ctx context.Context, name string) (d TopicDetails
 		d.Topic, err = readTopic(&t)
 		return d, err
 	}
-	if mayCreate {
-		d.Topic = Topic{Name: name, Err: codeError(kerr.UnknownTopicOrPartition.Code, "topic %q", name)}
+	if resp.Version < minNoCreateVersion { // see avoidCreation
+		d.Topic = unknownTopic(name)
 		return d, nil
 	}
 	return d, missingPartitionError("Metadata", name, -1)

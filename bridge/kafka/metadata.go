@@ -53,12 +53,7 @@ type TopicPartition struct {
 // [MaxBrokers] or [MaxPartitions]. Per-topic errors are reported in Topic.Err. Each named topic has either that or
 // at least one partition.
 func (c *Client) Metadata(ctx context.Context, topics ...string) (*Cluster, error) {
-	return c.metadata(ctx, topics, false)
-}
-
-func (c *Client) metadata(ctx context.Context, topics []string, autoCreate bool) (*Cluster, error) {
 	req := kmsg.NewPtrMetadataRequest()
-	req.AllowAutoTopicCreation = autoCreate
 	req.Topics = []kmsg.MetadataRequestTopic{} // empty means no topics, nil would mean all
 	for _, name := range topics {
 		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &name})
@@ -71,8 +66,11 @@ func (c *Client) metadata(ctx context.Context, topics []string, autoCreate bool)
 	if err != nil {
 		return nil, err
 	}
+	maps.DeleteFunc(cluster.Topics, func(name string, _ Topic) bool { return !slices.Contains(topics, name) })
 	for _, name := range topics {
 		switch topic, listed := cluster.Topics[name]; {
+		case !listed && resp.Version < minNoCreateVersion:
+			cluster.Topics[name] = unknownTopic(name)
 		case !listed:
 			cluster.Topics[name] = Topic{Name: name, Err: fmt.Errorf("%w: the response to Metadata lacks topic %q", ErrProtocol, name)}
 		case topic.Err == nil && len(topic.Partitions) == 0:
@@ -82,6 +80,21 @@ func (c *Client) metadata(ctx context.Context, topics []string, autoCreate bool)
 	}
 	c.setBrokers(cluster)
 	return cluster, nil
+}
+
+// minNoCreateVersion is the first version of Metadata that lets a client ask for a topic without creating it.
+const minNoCreateVersion = 4
+
+// avoidCreation makes req, whose version is set, ask for all topics if the broker might otherwise create the named ones
+// with its default partition count. A missing topic is then absent from the response.
+func avoidCreation(req *kmsg.MetadataRequest) {
+	if req.Version < minNoCreateVersion && len(req.Topics) > 0 {
+		req.Topics = nil
+	}
+}
+
+func unknownTopic(name string) Topic {
+	return Topic{Name: name, Err: codeError(kerr.UnknownTopicOrPartition.Code, "topic %q", name)}
 }
 
 func (c *Client) setBrokers(cluster *Cluster) {

@@ -211,7 +211,7 @@ func TestCheckTopics(t *testing.T) {
 			[]string{`ok topic t: allows Read fix`, `unknown topic t: whether it allows Write`, `Guarantee: .*unknown`}},
 		"Metadata may create topics": {without(kmsg.Metadata, 3), with(), preflight.Unknown, []string{`ok topic t: has no age limit`, `ok topic status: does not exist yet`}},
 		"no DescribeConfigs request": {without(kmsg.DescribeConfigs, -1), nil, preflight.Unknown, []string{`unknown topic t: its size limit and retention`}},
-		"no CreateTopics request":    {without(kmsg.CreateTopics, -1), with(), preflight.Unknown, []string{`unknown topic status: does not exist yet`}},
+		"no CreateTopics request":    {without(kmsg.CreateTopics, -1), with(), preflight.Failed, []string{`FAILED topic status: .*no CreateTopics request.*--create --topic status --partitions 1`}},
 		"no groups":                  {without(kmsg.DescribeGroups, -1), with(), preflight.Unknown, []string{`unknown lease groups`, `Guarantee: .*unknown`}},
 	} {
 		run(t, name, func(t *testing.T) { test.run(t, fakeUpstream(t, test.opts...)) })

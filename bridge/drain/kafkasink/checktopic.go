@@ -79,7 +79,8 @@ func (c *checker) topicChecks() (all []*topicCheck) {
 	cfg := &c.sink.cfg
 	for _, stream := range c.needs.Streams {
 		t := &topicCheck{checker: c, needs: []permission{mayWrite}, hasRecords: true}
-		t.topic, t.command = c.sink.newTopic(c.sink.streamTopic(stream), c.sink.template(stream), stream, cfg.Partitions(stream))
+		name := c.sink.streamTopic(stream)
+		t.topic, t.command = c.sink.newTopic(c.cluster, name, c.sink.inUse(name), cfg.Partitions(stream))
 		if c.choice.mode == ModeSequence {
 			t.needs = append(t.needs, mayRead)
 		}
@@ -111,7 +112,7 @@ func (c *checker) requestReceiptsCheck() *topicCheck {
 	const stream = metadata.ReceiptsStream
 	t := &topicCheck{checker: c, needs: []permission{mayWrite, mayRead, mayDescribeConfigs}, isOptional: true,
 		effect: "; changes through Kafka may get no receipt"}
-	t.topic, t.command = c.sink.newTopic(c.sink.streamTopic(stream), c.sink.template(stream), stream, 1)
+	t.topic, t.command = c.sink.newTopic(c.cluster, c.sink.streamTopic(stream), nil, 1)
 	return t
 }
 
@@ -245,11 +246,9 @@ func (t *topicCheck) checkCreate(ctx context.Context) {
 		t.describeNew(applied)
 	case err == nil, errors.Is(err, kerr.TopicAlreadyExists): // a running gateway may have just created it
 		t.add(preflight.OK, "does not exist yet; the gateway will create it", "")
-	case errors.Is(err, kafka.ErrTooOld):
-		t.add(preflight.Unknown, "does not exist yet, and the brokers have no CreateTopics request; they may create it automatically", "")
 	case errors.Is(err, kerr.TopicAuthorizationFailed), errors.Is(err, kerr.ClusterAuthorizationFailed):
 		t.block("does not exist, and Create is not allowed", manualCmd+" or "+t.allowCommand("Create"))
-	case kafka.Code(err) != "":
+	case kafka.Code(err) != "", errors.Is(err, kafka.ErrTooOld):
 		t.block(explainCreate(t.topic.Name, t.command, err))
 	default:
 		t.add(preflight.Unknown, "does not exist yet; whether the gateway can create it: "+human.OneLine(err.Error()), "")
@@ -313,10 +312,16 @@ func (t *topicCheck) checkExisting(ctx context.Context, details *kafka.TopicDeta
 
 // checkPlacements checks where the streams of an existing topic put their keys.
 func (t *topicCheck) checkPlacements(topic kafka.Topic) {
-	for _, p := range t.checker.sink.placements(t.checker.cluster, topic) {
+	sink := t.checker.sink
+	inUse := sink.inUse(topic.Name)
+	for i, p := range sink.placements(t.checker.cluster, topic, sink.withRecords(topic.Name, inUse)) {
 		switch {
-		case p.needsLargerTopic():
-			problem, fix := t.checker.sink.explainTooSmall(p)
+		case p.mustWait:
+			problem, fix := sink.explainWait(p)
+			t.add(preflight.Failed, problem, fix)
+		case i >= len(inUse): // it gets no new records
+		case p.needsLargerTopic(inUse):
+			problem, fix := sink.explainTooSmall(p)
 			t.add(preflight.Failed, problem, fix)
 		case p.misplaces:
 			problem, fix := p.explain()

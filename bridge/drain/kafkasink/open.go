@@ -17,13 +17,17 @@ import (
 // implements [drain.Sink].
 //
 // Use [drain.KindOf] to classify its errors. The kind is [drain.Denied] if an operator has to intervene, for
-// example because a permission is missing or the topic can't be created. Network errors have the kind
-// [drain.Retry].
+// example because a permission is missing, the topic can't be created, or its partition count does not suit a new
+// stream ([ErrPartitionCount]). Network errors have the kind [drain.Retry].
 func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.OpenOptions) (drain.Sender, error) {
-	name := s.topicOf(p, c)
+	name := s.topicOf(p, c.Target)
 	cluster, topic, err := s.topic(ctx, name, metadata.Origin(p.Stream), opening)
 	if err != nil {
 		return nil, err
+	}
+	if err := s.checkStart(p, c.Target, cluster.ID, topic); err != nil {
+		s.topics.setStale(name) // the operator may change its partition count
+		return nil, &drain.Error{Kind: drain.Denied, Err: err}
 	}
 	to := s.target(p, c.Target, cluster.ID, topic)
 	at := topic.Partitions[to.Partition]

@@ -45,17 +45,19 @@ type Config struct {
 	// StreamTopic returns a stream's own template, which overrides Topic, or "". It may be nil.
 	StreamTopic func(stream string) string
 
-	// CreateTopics allows the sink to create missing topics. A topic of the site's own gets as many partitions as
-	// Partitions returns (1 if Partitions is nil). One that sites may share gets the cluster's default if that is
-	// higher. If the cluster allows it, they keep records and their timestamps without a time limit.
+	// CreateTopics allows the sink to create missing topics. They get the highest partition count that places the keys of all
+	// their streams rightly. If the cluster allows it, they keep records and their timestamps without a time limit.
 	CreateTopics bool
-	Partitions   func(stream string) int32
+	// Partitions returns the partition count of a stream, for a topic that no stream in use or with records goes to. It may be nil.
+	Partitions func(stream string) int32
 	// TargetOf maps a partition to a number. In a topic with n partitions, the target partition is that
 	// number mod n. It must return the same number on every gateway that may hold the partition's log. If
 	// nil, the partition's own number is used.
 	TargetOf func(p metadata.PartitionID) int64
 	// StreamsInUse returns the drained streams that devices or Kafka clients write to. It may be nil.
 	StreamsInUse func() []metadata.StreamConfig
+	// StreamsWithRecords returns the drained streams that have records on this gateway, including orphaned ones. It may be nil.
+	StreamsWithRecords func() []metadata.StreamConfig
 	// Checkpoints returns the drain's encoded checkpoints, also for partitions that other gateways drain. It may be nil.
 	Checkpoints func() map[metadata.PartitionID][]byte
 	// State is gateway-local storage for what the sink has learned about topic retention, and for its leases. It may be nil.
@@ -111,6 +113,9 @@ func New(cfg Config) (*Sink, error) {
 	}
 	if cfg.StreamsInUse == nil {
 		cfg.StreamsInUse = func() []metadata.StreamConfig { return nil }
+	}
+	if cfg.StreamsWithRecords == nil {
+		cfg.StreamsWithRecords = func() []metadata.StreamConfig { return nil }
 	}
 	if cfg.Checkpoints == nil {
 		cfg.Checkpoints = func() map[metadata.PartitionID][]byte { return nil }
@@ -171,14 +176,14 @@ func (s *Sink) streamTopic(stream string) string {
 	return TopicName(s.template(stream), s.cfg.Site, stream)
 }
 
-// topicOf returns the name of the topic for partition p. An orphaned log may come from another site, whose name
+// topicOf returns the name of the topic for partition p, given its last target. An orphaned log may come from another site, whose name
 // may be part of its topic. So it keeps that topic, unless its stream has one of its own without {site}.
-func (s *Sink) topicOf(p metadata.PartitionID, c *drain.Cursor) string {
+func (s *Sink) topicOf(p metadata.PartitionID, last drain.Target) string {
 	stream := metadata.Origin(p.Stream)
 	own := s.cfg.StreamTopic(stream)
 	redirected := own != "" && !strings.Contains(own, "{site}")
-	if metadata.IsOrphan(p.Stream) && c.Target.Topic != "" && !redirected {
-		return c.Target.Topic
+	if metadata.IsOrphan(p.Stream) && last.Topic != "" && !redirected {
+		return last.Topic
 	}
 	return s.streamTopic(stream)
 }

@@ -26,7 +26,7 @@ func TestTopicOf(t *testing.T) {
 		{"{stream}", "{site}.readings", orphan, "other.readings", "other.readings"},
 	} {
 		s := &Sink{cfg: Config{Topic: test.template, Site: "plant", StreamTopic: func(string) string { return test.own }}}
-		if got := s.topicOf(metadata.PartitionID{Stream: test.stream}, &drain.Cursor{Target: drain.Target{Topic: test.previous}}); got != test.want {
+		if got := s.topicOf(metadata.PartitionID{Stream: test.stream}, drain.Target{Topic: test.previous}); got != test.want {
 			t.Errorf("%+v: got %q", test, got)
 		}
 	}

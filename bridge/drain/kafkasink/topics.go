@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -125,7 +124,7 @@ func (s *Sink) topic(ctx context.Context, name, stream string, opening drain.Ope
 		if opening.NoRecreate.Cluster == cluster.ID && opening.NoRecreate.Topic == name {
 			return nil, topic, &drain.Error{Kind: drain.Denied, Err: fmt.Errorf("topic %q was deleted, and is not recreated for a stream that is no longer in the config", name)}
 		}
-		if cluster, err = s.create(ctx, state, name, stream); err != nil {
+		if cluster, err = s.create(ctx, state, cluster.ID, name, stream); err != nil {
 			return nil, topic, err
 		}
 		topic = cluster.Topics[name]
@@ -149,11 +148,11 @@ func (s *Sink) awaitTopic(ctx context.Context, name string) (*kafka.Cluster, err
 
 // create creates a missing topic and returns metadata that includes it. On failure, the error contains a
 // command that an operator can use to create the topic. The caller must hold state.creating.
-func (s *Sink) create(ctx context.Context, state *topicState, name, stream string) (*kafka.Cluster, error) {
+func (s *Sink) create(ctx context.Context, state *topicState, clusterID, name, stream string) (*kafka.Cluster, error) {
 	if cluster, up := s.uplink.Current(); up && cluster.Topics[name].HasLeaders() {
 		return cluster, nil // another partition has created it
 	}
-	topic, command := s.newTopic(name, s.template(stream), stream, s.cfg.Partitions(stream))
+	topic, command := s.newTopic(clusterID, name, s.inUse(name), s.cfg.Partitions(stream))
 	if problem := s.whyNotCreate(name, s.cfg.CreateTopics); problem != "" {
 		return nil, notCreatedError(name, problem, command)
 	}
@@ -205,23 +204,24 @@ func (s *Sink) whyNotCreate(name string, mayCreate bool) string {
 	return ""
 }
 
-// CheckTopic returns an error if the cluster responds that the topic of a stream is off limits, or that it does not
-// exist and would not be created. It returns [ErrMisplacesKeys] if its partition count does not suit the stream. It
-// returns nil if none of that can be determined, for example while the uplink is down. template is that of the topic,
-// and mayCreate replaces Config.CreateTopics. It creates nothing.
-func (s *Sink) CheckTopic(ctx context.Context, stream metadata.StreamConfig, template string, mayCreate bool) error {
+// CheckTopic returns an error if the cluster responds that the topic name is off limits, or that it does not
+// exist and would not be created. It returns [ErrPartitionCount] or [ErrMisplacesKeys] if its partition count does not
+// suit stream. It returns nil if none of that can be determined, for example while the uplink is down. It creates nothing.
+//
+// The arguments describe a future config: inUse are the streams in use that go to the topic, and mayCreate replaces
+// Config.CreateTopics.
+func (s *Sink) CheckTopic(ctx context.Context, name string, stream metadata.StreamConfig, inUse []metadata.StreamConfig, mayCreate bool) error {
 	cluster, up := s.uplink.Current()
 	if !up {
 		return nil
 	}
-	name := TopicName(template, s.cfg.Site, stream.Name)
 	details, err := s.client.DescribeTopic(ctx, name) // without a response, details.Err is nil
-	topic, command := s.newTopic(name, template, stream.Name, stream.Partitions)
+	topic, command := s.newTopic(cluster.ID, name, inUse, stream.Partitions)
 	switch {
 	case errors.Is(details.Err, kerr.TopicAuthorizationFailed): // Kafka does not reveal whether it exists
 		return s.withHint(details.Err, requestInfo{topic: name})
 	case err == nil && details.Err == nil && len(details.Partitions) > 0:
-		return s.checkNewPlacement(s.place(stream, cluster.ID, details.Topic, s.cfg.Checkpoints()))
+		return s.checkNewPlacement(s.place(stream, cluster.ID, details.Topic, s.cfg.Checkpoints()), inUse)
 	case !errors.Is(details.Err, kerr.UnknownTopicOrPartition):
 		return nil
 	}
@@ -235,18 +235,15 @@ func (s *Sink) CheckTopic(ctx context.Context, stream metadata.StreamConfig, tem
 	return nil
 }
 
-// newTopic returns the topic to create for the records of a stream; see Config.CreateTopics. command creates it
-// manually; the closing backquote is omitted.
-func (s *Sink) newTopic(name, template, stream string, partitions int32) (topic kafka.NewTopic, command string) {
-	topic = kafka.NewTopic{Name: name, MinPartitions: partitions, Settings: recordSettings}
-	if hasOwnTopic(stream) || strings.Contains(template, "{site}") {
-		topic.Partitions = partitions // no other site would use more
+// newTopic returns the topic to create for the records of the streams inUse, and of others that have records for it. If
+// there are none, it gets the given number of partitions. command creates it manually; the closing backquote is omitted.
+func (s *Sink) newTopic(cluster, name string, inUse []metadata.StreamConfig, partitions int32) (topic kafka.NewTopic, command string) {
+	if streams := s.withRecords(name, inUse); len(streams) > 0 {
+		partitions = s.fittingCount(cluster, name, streams)
 	}
 	command = s.expandHint("`kafka-topics"+serverFlag+"--create --topic {topic}", requestInfo{topic: name})
-	if partitions > 1 || topic.Partitions > 0 {
-		command += fmt.Sprintf(" --partitions %d", partitions)
-	}
-	return topic, command + recordFlags()
+	command += fmt.Sprintf(" --partitions %d", partitions)
+	return kafka.NewTopic{Name: name, Partitions: partitions, Settings: recordSettings}, command + recordFlags()
 }
 
 // createError returns the error for a topic that could not be created, including a command that an operator

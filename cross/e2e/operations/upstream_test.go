@@ -16,9 +16,12 @@ import (
 	"cistern/cross/internal/rig"
 )
 
-// upstreamPartitions is the Kafka topic's partition count. It is higher than the stream's, so that records
-// sent to the wrong partition are detected.
-const upstreamPartitions = 5
+const (
+	// upstreamPartitions is the cluster's default partition count, which no topic of the gateways may get.
+	upstreamPartitions = 5
+	// streamPartitions is the count in gatewayTOML. A gateway with a new disk would not start in a larger topic.
+	streamPartitions = 2
+)
 
 func (w *walk) newUpstream() *rig.Upstream {
 	c := rig.NewUpstream(w.programs.Upstream, w.upstreamData(), w.uplink.Address())

@@ -82,7 +82,7 @@ func (w *walk) createMissingTopic(ctx context.Context, d *api.Document) {
 		return
 	}
 	defer client.Close()
-	if _, err := kadm.NewClient(client).CreateTopic(ctx, upstreamPartitions, -1, map[string]*string{"retention.ms": new("-1")}, stream); err == nil {
+	if _, err := kadm.NewClient(client).CreateTopic(ctx, streamPartitions, -1, map[string]*string{"retention.ms": new("-1")}, stream); err == nil {
 		w.note("%s does not recreate the topic: kafka-topics.sh --create", d.Gateway.Name)
 	}
 }
