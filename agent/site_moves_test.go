@@ -158,14 +158,16 @@ func (m *movingGateway) start() (a *Agent, stop func()) {
 	}
 }
 
+const changesPartitions = 2
+
 // changes lists the ways a gateway can change between two starts. They also change the stream's partition
-// count.
+// count, to one that starts in a topic with changesPartitions.
 var changes = []struct {
 	name string
 	do   func(w *movingGateway)
 }{
 	{"without a site", func(w *movingGateway) { w.config.Site, w.config.Streams[0].Partitions = w.noSite, 2 }},
-	{"in its site", func(w *movingGateway) { w.config.Site, w.config.Streams[0].Partitions = w.site, 3 }},
+	{"in its site", func(w *movingGateway) { w.config.Site, w.config.Streams[0].Partitions = w.site, 4 }},
 	{"in a new site", func(w *movingGateway) {
 		w.config.Site, w.config.Streams[0].Partitions = w.site, 1
 		if err := datadir.ForgetSite(w.config); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -173,7 +175,7 @@ var changes = []struct {
 		}
 	}},
 	{"without raft.db", func(w *movingGateway) {
-		w.config.Site, w.config.Streams[0].Partitions = w.site, 3
+		w.config.Site, w.config.Streams[0].Partitions = w.site, 4
 		os.Remove(filepath.Join(w.config.Gateway.Data, "quorum", quorum.FileName))
 	}},
 	{"under another name", func(w *movingGateway) {
@@ -189,8 +191,9 @@ func TestGatewayChanges(t *testing.T) {
 		t.Run(fmt.Sprintf("uplink %v", withUplink), func(t *testing.T) {
 			t.Parallel()
 			w := newMoveTest(t).newGateway()
+			startUpstream := func() { w.upstream = newUpstream(t, changesPartitions, kfake.Ports(w.port)) }
 			if withUplink {
-				w.startUpstream()
+				startUpstream()
 			}
 			step := func(i int) {
 				changes[i].do(w)
@@ -205,7 +208,7 @@ func TestGatewayChanges(t *testing.T) {
 				}
 			}
 			if !withUplink {
-				w.startUpstream()
+				startUpstream()
 				w.runOnce(0)
 			}
 			w.checkUpstream()

@@ -25,7 +25,7 @@ func TestUsersStayInSite(t *testing.T) {
 	t.Parallel()
 	w := newMoveTest(t).newGateway()
 	w.config.Status.Report = 0
-	w.upstream = newUpstream(t, 3, kfake.Ports(w.port), kfake.AllowAutoTopicCreation())
+	w.upstream = newUpstream(t, changesPartitions, kfake.Ports(w.port), kfake.AllowAutoTopicCreation())
 	commands := metadata.DefaultStreamConfig("commands")
 	commands.SiteOnly = true
 	w.config.Streams = append(w.config.Streams, commands)
