@@ -71,7 +71,7 @@ func newRetrySetup(t *testing.T, failAt int) *retrySetup {
 	p := &retrySetup{t: t, failAt: failAt}
 	versions := kversion.V4_2_0()
 	versions.SetMaxKeyVersion(kmsg.Produce.Int16(), 6) // without zstd, which does not work in virtual time
-	fake, err := kfake.NewCluster(kfake.Ports(9092), kfake.ListenFn(p.network.Listen), kfake.SeedTopics(3, "mqtt"), kfake.MaxVersions(versions))
+	fake, err := kfake.NewCluster(kfake.Ports(9092), kfake.ListenFn(p.network.Listen), kfake.SeedTopics(2, "mqtt"), kfake.MaxVersions(versions))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -260,7 +260,7 @@ func (r *retrySetup) arrived() (all []string) {
 		r.t.Fatal(err)
 	}
 	used := 0
-	for partition := range int32(3) {
+	for partition := range int32(2) {
 		end, _ := ends.Lookup("mqtt", partition)
 		if end.Offset == 0 {
 			continue

@@ -50,10 +50,9 @@ func (u *Upstream) kafkaConfig() (kafkasink.Config, error) {
 	mode, err := kafkasink.ParseMode(k.Mode)
 	return kafkasink.Config{
 		Client: client, Site: u.config.Gateway.Site, Instance: u.cfg.InstanceID, Topic: k.Topic, StreamTopic: u.streamTopic, Mode: mode,
-		CreateTopics: k.CreateTopics, Partitions: u.topicPartitions, TargetOf: u.targetFor, State: state,
-		StreamsInUse: u.streamsInUse, Checkpoints: u.checkpoints,
-		Logger:       u.log,
-		RequestBytes: metadata.MaxBatchBytes, // some services close the connection after a request of 1 MiB
+		CreateTopics: k.CreateTopics, Partitions: u.partitionCount, TargetOf: u.targetFor, State: state,
+		StreamsInUse: u.streamsInUse, StreamsWithRecords: u.streamsWithRecords, Checkpoints: u.checkpoints,
+		Logger: u.log,
 	}, err
 }
 
@@ -85,29 +84,36 @@ func (u *Upstream) lastConfig(stream string) metadata.StreamConfig {
 	return metadata.StreamConfig{}
 }
 
-// topicPartitions returns the partition count for a stream's topic: the highest count among the stream, its
-// orphaned logs and the streams that share the topic.
-func (u *Upstream) topicPartitions(stream string) int32 {
-	live := u.cfg.live()
-	own, _ := live.Stream(stream)
+// partitionCount implements kafkasink.Config.Partitions.
+func (u *Upstream) partitionCount(stream string) int32 {
+	c, _ := u.cfg.live().Stream(stream)
 	if !u.isCheck() {
-		own = u.stream(stream)
+		c = u.stream(stream)
 	}
-	n := own.Partitions
-	for _, c := range live.Streams {
-		if c.Drains() && live.TopicOf(c) == live.TopicOf(own) {
-			n = max(n, c.Partitions)
+	return max(1, c.Partitions)
+}
+
+// streamsWithRecords implements kafkasink.Config.StreamsWithRecords. Drained records count too, since a recreated topic gets them again.
+func (u *Upstream) streamsWithRecords() (all []metadata.StreamConfig) {
+	if u.store == nil {
+		return nil
+	}
+	hasRecords := map[string]bool{}
+	for _, log := range u.store.Logs() {
+		if log.EndOffset() > log.StartOffset() {
+			hasRecords[log.Partition().Stream] = true
 		}
-	}
-	if u.isCheck() {
-		return n
 	}
 	for _, c := range u.store.Streams() {
-		if metadata.Origin(c.Name) == stream {
-			n = max(n, c.Partitions)
+		drains := c.Drains()
+		if declared, ok := u.cfg.live().Stream(c.Name); ok {
+			drains = declared.Drains()
+		}
+		if drains && hasRecords[c.Name] {
+			all = append(all, c)
 		}
 	}
-	return n
+	return all
 }
 
 // streamsInUse implements kafkasink.Config.StreamsInUse. A stream without routes counts if Kafka clients may write to it,

@@ -193,9 +193,6 @@ mode = "at_least_once"
 	if k.Client.Dial == nil {
 		t.Error("the Kafka client has no dialer")
 	}
-	if k.RequestBytes != metadata.MaxBatchBytes {
-		t.Errorf("k.RequestBytes = %v, want %v", k.RequestBytes, metadata.MaxBatchBytes)
-	}
 }
 
 // By default, ordering is strict and the limiter has no limits.
