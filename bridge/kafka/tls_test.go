@@ -78,7 +78,7 @@ func TestBrokerCertificate(t *testing.T) {
 		"no name":             {issue(ca, ""), withCA, nil},
 		"server_name":         {issue(ca, "x"), certs.Client{Enabled: true, CAFile: ca.File, ServerName: "x"}, []string{host, "b2.kafka.test", "10.0.0.1"}},
 		"another host beside": {issue(ca, host, withHost("x")), withCA, nil},
-		"an email beside":     {issue(ca, host, func(c *x509.Certificate) { c.EmailAddresses = []string{"a@kafka.test"} }), withCA, nil},
+		"an email beside":     {issue(ca, host, func(c *x509.Certificate) { c.EmailAddresses = []string{"a@kafka.test"} }), withCA, []string{host}},
 		"another CA":          {issue(other, host), withCA, nil},
 		"expired":             {issue(ca, host, func(c *x509.Certificate) { c.NotAfter = c.NotBefore }), withCA, nil},
 		"only for clients":    {issue(ca, host, func(c *x509.Certificate) { c.ExtKeyUsage = c.ExtKeyUsage[1:] }), withCA, nil},

@@ -7,12 +7,9 @@ import (
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
-	"crypto/x509/pkix"
-	"encoding/asn1"
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -172,19 +169,12 @@ func AcceptCommonName(config *tls.Config) {
 		return
 	}
 	checkNameWith(config, func(leaf *x509.Certificate) bool {
-		if hasAltNames(leaf) {
+		if len(leaf.DNSNames)+len(leaf.IPAddresses) > 0 {
 			return leaf.VerifyHostname(host) == nil
 		}
 		name := leaf.Subject.CommonName // it may be an IP address, or have a wildcard
 		return name == host || (&x509.Certificate{DNSNames: []string{name}}).VerifyHostname(host) == nil
 	})
-}
-
-var oidSubjectAltName = asn1.ObjectIdentifier{2, 5, 29, 17}
-
-// hasAltNames reports whether a certificate has subject alternative names of any kind, even of one that Go does not parse.
-func hasAltNames(cert *x509.Certificate) bool {
-	return slices.ContainsFunc(cert.Extensions, func(e pkix.Extension) bool { return e.Id.Equal(oidSubjectAltName) })
 }
 
 // checkNameWith replaces the server name check in config with expected. The certificate chain is still
