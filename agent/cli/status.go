@@ -152,7 +152,8 @@ func addTimeExamples(d *api.Document) {
 	i := slices.IndexFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.DeviceTimeIgnored })
 	for _, t := range d.IgnoredTimes {
 		if i >= 0 && t.Example != nil {
-			d.Health[i].Detail += fmt.Sprintf(" From %s: %s", t.Stream, t.Example)
+			example := strings.ReplaceAll(t.Example.String(), "`", `\u0060`) // or a device could pass its text off as a command
+			d.Health[i].Detail += fmt.Sprintf(" From %s: %s", t.Stream, example)
 		}
 	}
 }

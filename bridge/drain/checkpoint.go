@@ -49,10 +49,8 @@ type checkpoint struct {
 	// Duplicates is the part of the log that the upstream may already have but could not deduplicate, or nil.
 	Duplicates *duplicateRange `msgpack:"dups,omitempty"`
 	// UnknownEnd is the offset after the last record that was reported as unknown, or 0. See flow.onAck.
-	UnknownEnd int64 `msgpack:"unknown,omitempty"`
-	// Backdated is an upper bound on how many milliseconds the timestamp of any record that was sent precedes its
-	// arrival. See devicetimes.go.
-	Backdated int64 `msgpack:"backdated,omitempty"`
+	UnknownEnd int64      `msgpack:"unknown,omitempty"`
+	Backdating backdating `msgpack:"backdating,omitempty"`
 }
 
 // flowState is the persistent state of a flow that covers the offsets [From, End). End is 0 for the live
@@ -91,12 +89,11 @@ func (t *Tally) add(o Tally, sign int64) {
 
 // Tallies counts the records that did not reach the upstream exactly as they were stored.
 type Tallies struct {
-	Gaps         Tally `msgpack:"gaps"`              // deleted or lost before they were sent
-	DeadLettered Tally `msgpack:"dlq"`               // rejected by the upstream, or damaged
-	Skipped      Tally `msgpack:"skip"`              // skipped by an operator
-	Restamped    Tally `msgpack:"time"`              // sent with a different timestamp
-	Abandoned    Tally `msgpack:"aban"`              // present upstream, but no longer in the log
-	TimeIgnored  Tally `msgpack:"ignored,omitempty"` // sent with their time of arrival, since the payload had no usable one
+	Gaps         Tally `msgpack:"gaps"` // deleted or lost before they were sent
+	DeadLettered Tally `msgpack:"dlq"`  // rejected by the upstream, or damaged
+	Skipped      Tally `msgpack:"skip"` // skipped by an operator
+	Restamped    Tally `msgpack:"time"` // sent with a different timestamp
+	Abandoned    Tally `msgpack:"aban"` // present upstream, but no longer in the log
 }
 
 func (t *Tallies) add(o Tallies, sign int64) {
@@ -105,7 +102,6 @@ func (t *Tallies) add(o Tallies, sign int64) {
 	t.Skipped.add(o.Skipped, sign)
 	t.Restamped.add(o.Restamped, sign)
 	t.Abandoned.add(o.Abandoned, sign)
-	t.TimeIgnored.add(o.TimeIgnored, sign)
 }
 
 // StateKey returns the key under which a partition's checkpoint is stored in [State].

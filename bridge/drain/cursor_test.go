@@ -129,7 +129,7 @@ func TestCheckpointFits(t *testing.T) {
 		Target: Target{Cluster: strings.Repeat("c", 64), Topic: strings.Repeat("t", 249), Partition: math.MaxInt32},
 	}
 	tally := Tally{most, most}
-	r := checkpoint{Version: checkpointVersion, Paused: true, Counts: Tallies{tally, tally, tally, tally, tally, tally}, Backdated: most,
+	r := checkpoint{Version: checkpointVersion, Paused: true, Counts: Tallies{tally, tally, tally, tally, tally}, Backdating: backdating{most, most, most},
 		Live: flowState{most, 2 * most, c}, Older: slices.Repeat([]flowState{{most, 2 * most, c}}, maxRanges),
 		Drained: slices.Repeat([]flowState{{most, 2 * most, c}}, MaxDrained)}
 	r.Fork, r.LastAcked = &fork{At: most, Flows: r.Drained}, ackedRange{From: most, To: most, Epoch: math.MaxInt32, Producer: most}

@@ -3,63 +3,95 @@ package drain
 import (
 	"context"
 	"encoding/json/jsontext"
-	"math/bits"
 	"slices"
 	"time"
 
 	"cistern/bridge/drain/devicetime"
-	"cistern/bridge/drain/rebatch"
-	"cistern/bridge/status"
-	"cistern/gossip/metadata"
 )
 
 // This file keeps delivery exactly-once for a stream whose timestamps come from its payloads; see Config.TimeFor.
 //
 // Kafka trusts timestamps. It expires a producer by that of its last batch, so one reading from a device whose clock
 // is a day behind can make it forget the producer, and accept any sequence number next. It also searches by them, so a
-// record may lie before the offset that its time of arrival points to. Three things make up for that:
-//
-//   - The checkpoint says by how much records were backdated, before they are sent (noteBackdated). Lookups subtract that
-//     from the time of arrival (earliestSent).
-//   - A batch that may make Kafka forget the producer is sent only when nothing else can arrive (checkBackdated), and
-//     under a lease if another gateway may have the same records (isContested).
-//   - Where a time no longer tells a scan where to start, the flow's predecessor does (endOfPreviousRange).
+// record may lie before the offset that its time of arrival points to. "Times from the payload" in DESIGN.md lists the
+// countermeasures.
 
-// minBackdated is the lowest value of checkpoint.Backdated other than 0.
-const minBackdated = time.Minute
+// backdating holds upper bounds on how many milliseconds the timestamp of a record that was sent precedes its arrival.
+// It is part of the checkpoint.
+type backdating struct {
+	Ever   int64 `msgpack:"ever"`   // for all records
+	Lately int64 `msgpack:"lately"` // for those from the offset Since on
+	Since  int64 `msgpack:"since"`
+}
+
+// from returns the bound for the record at offset, and for all later ones.
+func (b backdating) from(offset int64) int64 {
+	if offset >= b.Since {
+		return b.Lately
+	}
+	return b.Ever
+}
+
+// withMargin returns a bound for records that are backdated by ms. A device can exceed it only a few dozen times.
+func withMargin(ms int64) int64 {
+	if ms == 0 {
+		return 0
+	}
+	return max(ms+ms/4, time.Minute.Milliseconds())
+}
+
+// backdatingTTL is how long backdating.Lately outlasts the records that have needed it.
+const backdatingTTL = 24 * time.Hour
+
+// noteBackdated makes sure that the checkpoint covers the next batch, which ends at offset end, before it is sent. Its
+// records are backdated by up to ms.
+func (a *attempt) noteBackdated(end, ms int64) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	b := &a.backdating
+	if ms > b.Ever {
+		b.Ever = withMargin(ms)
+	}
+	isFirstSend := a.kind == Live && a.next >= max(a.sent, a.inheritedEnd)
+	switch {
+	case end <= b.Since:
+	case ms > b.Lately:
+		b.Lately = withMargin(ms)
+		b.Ever = max(b.Ever, b.Lately)
+		a.backdatedAt = time.Now()
+	case 2*ms >= b.Lately:
+		a.backdatedAt = time.Now()
+	case isFirstSend && time.Since(a.backdatedAt) > backdatingTTL:
+		b.Lately = withMargin(ms)
+		b.Since = a.next
+	}
+	if a.notedBackdating != *b {
+		a.notedBackdating = *b
+		a.durable = identity{} // so that it is stored first
+	}
+}
+
+// backdatedFrom is backdating.from for the partition.
+func (p *partition) backdatedFrom(offset int64) int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.backdating.from(offset)
+}
 
 // timePointer returns where the payloads of the partition's stream have their time, or "".
 func (p *partition) timePointer() jsontext.Pointer {
 	return jsontext.Pointer(p.d.cfg.TimeFor(p.id.Stream))
 }
 
-// backdatedBy returns checkpoint.Backdated.
-func (p *partition) backdatedBy() int64 {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.backdated
-}
-
-// hasDeviceTimes reports whether any of the partition's records may be sent, or have been sent, with a device's time.
-func (p *partition) hasDeviceTimes() bool { return p.timePointer() != "" || p.backdatedBy() > 0 }
-
-// noteBackdated makes sure that the checkpoint covers the next batch, whose records are backdated by up to ms. It
-// rounds up to a power of two, so that no device can cause more than a few synced writes.
-func (f *flow) noteBackdated(ms int64) {
-	if ms <= f.storedBackdated {
-		return
-	}
-	f.storedBackdated = minBackdated.Milliseconds() << bits.Len64(uint64((ms-1)/minBackdated.Milliseconds()))
-	f.durable = identity{} // so that it is stored before the batch is sent
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.backdated = max(f.backdated, f.storedBackdated)
+// hasDeviceTimes reports whether records from offset on may be sent, or have been sent, with a device's time.
+func (p *partition) hasDeviceTimes(offset int64) bool {
+	return p.timePointer() != "" || p.backdatedFrom(offset) > 0
 }
 
 // earliestSent returns the lowest timestamp that a stored record may have been sent with. The records after it were sent
 // with no lower ones, unless the disk was restored from an image, which does not know what its original has sent since.
 func (l *lookup) earliestSent(r *storedRecord) int64 {
-	earliest := r.earliest - l.backdatedBy()
+	earliest := r.earliest - l.backdatedFrom(r.Offset)
 	if pointer := l.timePointer(); pointer != "" {
 		own, _ := new(devicetime.Reader).Read(r.Value, pointer, r.Timestamp)
 		earliest = min(earliest, own)
@@ -67,17 +99,31 @@ func (l *lookup) earliestSent(r *storedRecord) int64 {
 	return earliest
 }
 
+// contestedFor is how long after its late requests a previous drainer is assumed to go on with the same producer.
+const contestedFor = time.Minute
+
 // isContested reports whether the next batch needs a lease although its records have arrived recently: another gateway
 // may send them too, and either of the two may make the upstream forget their producer.
 func (a *attempt) isContested() bool {
-	if a.aging.producerExpiry == 0 || !a.hasDeviceTimes() {
+	if a.aging.producerExpiry == 0 || !a.hasDeviceTimes(a.next) {
 		return false
 	}
 	if a.d.isCutOff() { // it does not learn how far its successor backdates records
 		return true
 	}
-	isShared := a.next < a.inheritedEnd || a.cursor.Producer == a.senders.predecessor
-	return isShared && a.aging.isOld(a.ready.oldest-a.backdatedBy(), a.upstreamTime())
+	hasTakenOver := a.cursor.Producer == a.senders.predecessor && time.Since(a.lateUntil) < contestedFor
+	isShared := hasTakenOver || a.next < a.inheritedEnd
+	return isShared && a.aging.isOld(a.ready.oldest-a.backdatedFrom(a.next), a.upstreamTime())
+}
+
+// maxShortBatches is about as many round trips as it takes to acquire a lease.
+const maxShortBatches = 32
+
+// isShortRun reports whether the next batch has devices' times, and few batches wait behind it. If those times are old,
+// checkBackdated then sends them sooner than a sender for old records would.
+func (a *attempt) isShortRun() bool {
+	h := &a.ready.header
+	return a.ready.deviceTimes.Pointer != "" && a.highWatermark()-h.BaseOffset <= maxShortBatches*int64(h.Count)
 }
 
 // checkBackdated reports whether the next batch may be sent, given that an old timestamp may make the upstream forget
@@ -86,7 +132,7 @@ func (a *attempt) isContested() bool {
 // A sender for old records would prevent the latter too. But its lease takes seconds, which one device with a wrong
 // clock could then cost all others again and again.
 func (a *attempt) checkBackdated() (bool, error) {
-	if a.backdatedBy() == 0 {
+	if a.notedBackdating.from(a.cursor.Position) == 0 {
 		return true, nil
 	}
 	now := a.upstreamTime()
@@ -131,52 +177,4 @@ func (l *lookup) endOfPreviousRange(ctx context.Context, from int64) (int64, err
 		return s.end, err
 	}
 	return 0, nil
-}
-
-// ignoredTimes counts the delivered records whose payloads had no usable time.
-type ignoredTimes struct {
-	status.IgnoredTimes
-	at time.Time // when the last one was delivered
-}
-
-// countIgnored counts the records of an acknowledged batch that have kept their time of arrival.
-func (p *partition) countIgnored(pointer jsontext.Pointer, s *rebatch.DeviceTimeStats) {
-	if s.Ignored == 0 {
-		return
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.counts.TimeIgnored.add(oneRange(int64(s.Ignored)), 1)
-	last := &p.ignoredTimes
-	if last.Pointer != string(pointer) || time.Since(last.at) >= IgnoredTimesTTL {
-		last.Records = 0
-	}
-	last.IgnoredTimes = status.IgnoredTimes{Stream: metadata.Origin(p.id.Stream), Pointer: string(pointer), Records: last.Records + int64(s.Ignored),
-		Problem: string(s.Problem), Example: s.Example}
-	last.at = time.Now()
-}
-
-// IgnoredTimesTTL is how long [Drainer.IgnoredTimes] lists a stream after its last such record.
-const IgnoredTimesTTL = 24 * time.Hour
-
-// IgnoredTimes returns an entry for each stream of which this process has recently delivered records without their
-// device's time. It omits what an earlier pointer has caused.
-func (d *Drainer) IgnoredTimes() (all []status.IgnoredTimes) {
-	d.mu.Lock()
-	partitions := slices.Clone(d.ordered)
-	d.mu.Unlock()
-	for _, p := range partitions {
-		p.mu.Lock()
-		last := p.ignoredTimes
-		p.mu.Unlock()
-		if last.Records == 0 || time.Since(last.at) >= IgnoredTimesTTL || last.Pointer != string(p.timePointer()) {
-			continue
-		}
-		if i := slices.IndexFunc(all, func(t status.IgnoredTimes) bool { return t.Stream == last.Stream }); i >= 0 {
-			all[i].Records += last.Records
-		} else {
-			all = append(all, last.IgnoredTimes)
-		}
-	}
-	return all
 }

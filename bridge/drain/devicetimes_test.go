@@ -112,6 +112,59 @@ func TestWrongClockHoldsNothingUp(t *testing.T) {
 	})
 }
 
+// mustFlow checks that a record with a correct time arrives after one round trip.
+func (s scenario) mustFlow(when string) {
+	s.t.Helper()
+	s.trickleFrom(0)
+	for s.deliver() > 0 {
+	}
+	if cursor, _ := s.current().drainer.Cursor(testPartition); cursor != s.log.hw {
+		s.t.Errorf("%s: the cursor is at %d without a wait, want %d", when, cursor, s.log.hw)
+	}
+}
+
+func TestOldTimesHaveNoLastingCost(t *testing.T) {
+	withDeviceTimes(t, "a burst", func(_ *testing.T, s scenario) {
+		s.boot()
+		s.current().sink.preferredBytes = 1
+		for range 5 {
+			s.publishFrom(expired)
+		}
+		s.mustFlow("after a burst")
+		s.finish(0, 0)
+	})
+	runInBubble(t, "the drain moves within a producer session", func(t *testing.T) {
+		s := newScenario(t, false)
+		s.useDeviceTimes(0)
+		s.boot()
+		s.trickleFrom(expired)
+		s.deliver()
+		for epoch := int32(-1); epoch != s.log.epoch; { // most starts begin a new session
+			s.mustFlow("before the move")
+			s.trickleFrom(expired)
+			s.endAll()
+			epoch = s.log.epoch
+			s.startWithLimit(-1)
+			s.catchUp()
+			s.sleep(contestedFor)
+		}
+		s.mustFlow("after the move")
+		s.finish(0, 0)
+	})
+	withDeviceTimes(t, "without the permission to read", func(_ *testing.T, s scenario) {
+		s.broker.quirks.deniesRead = true
+		s.boot()
+		s.trickleFrom(expired)
+		for range 5 {
+			s.mustFlow("later")
+			s.sleep(backdatingTTL / 3)
+		}
+		s.trickleFrom(0)
+		s.cutAfter(s.current(), func() int { return 1 })
+		s.finish(0, 0)
+	})
+}
+
 // Kafka counts retention from the timestamp, so a device must not be able to claim one that is about to expire.
 func TestDeviceTimeLeavesRoomBeforeRetention(t *testing.T) {
 	const retention = 7 * day
@@ -154,9 +207,8 @@ func TestIgnoredTimesAreCounted(t *testing.T) {
 		if got := drainer.IgnoredTimes(); len(got) > 0 {
 			t.Errorf("after a day: got %+v, want none", got)
 		}
-		s.boot()
-		if total := s.current().drainer.Status().Partitions[0].TimeIgnored; total != want {
-			t.Errorf("after a restart: the total is %d, want %d", total, want)
+		if total := drainer.Status().Partitions[0].TimeIgnored; total != want {
+			t.Errorf("the total is %d, want %d", total, want)
 		}
 	})
 }

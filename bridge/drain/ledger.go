@@ -205,6 +205,12 @@ func LastTarget(stored []byte) (last Target, createdTopic *[16]byte) {
 	return append(r.Older, r.Live)[0].Target, r.Ledger.CreatedTopic
 }
 
+// HasSentTo reports whether a topic of this name is among the last few that an encoded checkpoint's records went to.
+func HasSentTo(stored []byte, topic string) bool {
+	r, _ := decodeCheckpoint(stored) // the drain reports a checkpoint that it can't read
+	return slices.ContainsFunc(r.Ledger.Destinations, func(d status.Destination) bool { return d.Topic == topic })
+}
+
 // Ledger returns the ledger of a log according to an encoded checkpoint, without Orphaned, Last and Stale. drained
 // is the result of [DrainedOffset], or of an earlier call to [Drainer.Cursor]. If present has no ID, the cluster of the
 // last attempt counts. Ledger returns false if the checkpoint can't be decoded, or no producer session has started.
@@ -216,7 +222,7 @@ func Ledger(stored []byte, log Log, drained int64, present Cluster) (status.Ledg
 	for _, f := range append(r.Older, r.Live) {
 		r.Ledger.omitMasked(f, min(max(f.Position, drained), f.Mask.To))
 	}
-	l := status.Ledger{Log: record.LogName(log.Partition(), r.Seeds.Log), Drained: drained, Backdated: r.Backdated > 0,
+	l := status.Ledger{Log: record.LogName(log.Partition(), r.Seeds.Log), Drained: drained, Backdated: r.Backdating.Ever > 0,
 		Destinations: r.Ledger.Destinations, Omissions: r.Ledger.Omissions, LeftBehind: r.Ledger.leftBehind(present, log, drained)}
 	epoch, end := log.EndOffsetForEpoch(math.MaxInt32)
 	for epoch >= max(0, r.Seeds.All[0].Since) && len(l.Branches) < maxBranches { // earlier ones may have been sent under other names

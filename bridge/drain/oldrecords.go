@@ -49,8 +49,7 @@ func (a *ageTracker) isOld(latest int64, now time.Time) bool {
 func (a *attempt) checkSenderAge() (bool, error) {
 	aging := &a.aging
 	now := a.upstreamTime()
-	isTrickle := a.ready.pointer != "" && !a.exceedsBatch() // checkBackdated handles devices' old times without a lease, but slowly
-	hasOldRecords := aging.isOld(a.ready.oldest, now) || (!isTrickle && aging.isOld(a.ready.header.MaxTimestamp, now))
+	hasOldRecords := aging.isOld(a.ready.oldest, now) || (!a.isShortRun() && aging.isOld(a.ready.header.MaxTimestamp, now))
 	old := hasOldRecords || a.isLookupStale() || a.isContested()
 	if old {
 		aging.lastOld = time.Now()

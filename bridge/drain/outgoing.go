@@ -1,7 +1,6 @@
 package drain
 
 import (
-	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"math"
@@ -25,7 +24,6 @@ type outBatch struct {
 	full        bool          // it had no space for more records
 	used        int           // bytes of the chunk that no later batch needs
 	timeStats   rebatch.TimeStats
-	pointer     jsontext.Pointer // rebatch.Options.DeviceTime
 	deviceTimes rebatch.DeviceTimeStats
 	stampedAt   int64         // the timestamp given to its restamped records
 	builtAt     time.Time     // according to Config.Now
@@ -185,7 +183,7 @@ func (a *attempt) buildFromChunk(h *batch.Header) (bool, error) {
 		return a.handleDamage(err)
 	}
 	a.ready = &outBatch{bytes: out.Bytes, header: out.Header, stored: *h, merge: o.Merge, hasTimes: o.OriginalTime, full: full, used: out.Used,
-		timeStats: out.TimeStats, pointer: o.DeviceTime, deviceTimes: out.DeviceTimes,
+		timeStats: out.TimeStats, deviceTimes: out.DeviceTimes,
 		stampedAt: o.Times.Now, builtAt: a.d.cfg.Now(), clockAhead: a.traits.ClockAhead, memory: c}
 	if out.Copied { // charged without waiting, so each flow may exceed the budget by one batch
 		a.ready.memory = &chunk{buf: out.Bytes, ticket: a.d.budget.charge(cap(out.Bytes)), pool: &a.d.pool}
@@ -197,7 +195,7 @@ func (a *attempt) buildFromChunk(h *batch.Header) (bool, error) {
 		a.noteOmission(status.OmittedID, a.next, a.next+1)
 		a.durable = identity{} // so that this is stored before the record is sent
 	}
-	a.noteBackdated(out.DeviceTimes.Backdated)
+	a.noteBackdated(out.Header.NextOffset(), out.DeviceTimes.Backdated)
 	a.ready.header.BaseTimestamp = min(out.Header.BaseTimestamp, out.TimeStats.Earliest) // see Sender.Send
 	next := min(a.cursor.NextSent(out.Header.NextOffset()), a.end)                       // a position is never on a skipped record
 	a.ready.header.LastOffsetDelta = int32(next - a.next - 1)

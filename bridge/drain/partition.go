@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"cistern/bridge/status"
 	"cistern/gossip/base/chans"
@@ -69,7 +70,7 @@ type partition struct {
 	fork       *fork                  // part of the checkpoint
 	lastAcked  ackedRange             // part of the checkpoint
 	unknownEnd int64                  // part of the checkpoint
-	backdated  int64                  // part of the checkpoint
+	backdating backdating             // part of the checkpoint
 	lostFrom   int64                  // first offset lost upstream, until its range is stored; otherwise math.MaxInt64
 	lastCheck  int64                  // Drainer.requestedChecks at the last upstream check; -1 before the first
 	putFailed  bool                   // the last PutSync failed, so the stored checkpoint may be old or new
@@ -78,6 +79,7 @@ type partition struct {
 	running    bool
 	growth     growthTracker
 
+	backdatedAt  time.Time // when a batch last came near backdating.Lately, or the partition was added
 	ignoredTimes ignoredTimes
 }
 
@@ -99,6 +101,7 @@ func newPartition(d *Drainer, log Log, session ProducerSession) (*partition, err
 		lastCheck: -1,
 
 		inheritedEnd: log.EndOffset(),
+		backdatedAt:  time.Now(),
 	}
 	// Dead-lettered records are old and get a new seed on every retry, so searching for them would often
 	// raise a false alarm.
@@ -134,7 +137,7 @@ func (p *partition) load() error {
 	p.filters = r.Filters
 	p.ledger = r.Ledger
 	p.unknownEnd = r.UnknownEnd
-	p.backdated = r.Backdated
+	p.backdating = r.Backdating
 	p.live = newFlow(p, Live, r.Live)
 	p.live.end = math.MaxInt64
 	p.live.updateView() // the status depends on end
@@ -155,7 +158,7 @@ func (p *partition) load() error {
 func (p *partition) checkpoint() *checkpoint {
 	r := &checkpoint{Version: checkpointVersion, Seeds: p.seeds, Paused: p.paused, Filters: p.filters, Counts: p.counts, Ledger: p.ledger,
 		Live: p.live.stored, Drained: p.drained, Times: p.times, Fork: p.fork, LastAcked: p.lastAcked, Duplicates: p.duplicates,
-		UnknownEnd: p.unknownEnd, Backdated: p.backdated}
+		UnknownEnd: p.unknownEnd, Backdating: p.backdating}
 	for _, f := range p.older {
 		r.Older = append(r.Older, f.stored)
 	}

@@ -73,14 +73,9 @@ func (a *attempt) checkBacklog() (bool, error) {
 func (a *attempt) isBacklog(h *batch.Header) bool {
 	age := a.d.cfg.Now().Sub(time.UnixMilli(h.MaxTimestamp))
 	if h.ClockUnset() || age < 0 {
-		return a.exceedsBatch()
+		return a.ready.full && a.ready.header.NextOffset() < a.log.HighWatermark()
 	}
 	return age > LiveAfter
-}
-
-// exceedsBatch reports whether the log has more records than fit in the next outgoing batch.
-func (a *attempt) exceedsBatch() bool {
-	return a.ready.full && a.ready.header.NextOffset() < a.log.HighWatermark()
 }
 
 func (p *partition) ranges() int {

@@ -3,7 +3,6 @@ package drain
 import (
 	"cmp"
 	"context"
-	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"slices"
@@ -341,7 +340,7 @@ type flow struct {
 	clockWait      clockWait
 	uncorrectedEnd int64 // offset after the last record that countUncorrected has reported
 
-	storedBackdated int64 // checkpoint.Backdated is at least this high by the time that the flow sends a batch
+	notedBackdating backdating // the stored checkpoint has this by the time that the flow sends a batch
 
 	// Copies for other goroutines, guarded by partition.mu. They lag behind cursor until the owner calls
 	// flow.updateView and flow.store.
@@ -645,7 +644,6 @@ type inFlightBatch struct {
 	uncorrected bool // see attempt.isUncorrected
 	sentAt      time.Time
 	timeStats   rebatch.TimeStats
-	pointer     jsontext.Pointer // see outBatch
 	deviceTimes rebatch.DeviceTimeStats
 	stampedAt   int64         // see outBatch
 	clockAhead  time.Duration // see outBatch
@@ -892,7 +890,6 @@ func (a *attempt) send() {
 		uncorrected: a.isUncorrected(&p.stored),
 		sentAt:      time.Now(),
 		timeStats:   p.timeStats,
-		pointer:     p.pointer,
 		deviceTimes: p.deviceTimes,
 		stampedAt:   p.stampedAt,
 		clockAhead:  p.clockAhead,
@@ -973,7 +970,7 @@ func (a *attempt) acknowledge(f inFlightBatch, upstreamOffset int64) {
 	a.rejectedRun = rejectedRun{}
 	a.onAck()
 	a.countRestamped(&f)
-	a.countIgnored(f.pointer, &f.deviceTimes)
+	a.countIgnored(&f.deviceTimes)
 	if a.unsaved == 0 { // later acknowledgments must not postpone the save
 		a.timer.Reset(SaveInterval)
 	}

@@ -56,7 +56,7 @@ func (p *partition) status(now time.Time) status.PartitionDrain {
 	s := status.PartitionDrain{Partition: p.id, Cursor: p.lowest(), Target: p.live.view.target, Paused: p.paused,
 		DeadLettered: p.counts.DeadLettered.Records, Missed: p.counts.Gaps.Records, Skipped: p.counts.Skipped.Records,
 		Restamped: p.counts.Restamped.Records, Abandoned: p.counts.Abandoned.Records, Resent: p.resent.Load(), Throughput: p.meter.read(now),
-		TimeIgnored: p.counts.TimeIgnored.Records, ProducerID: p.live.view.producer, Times: p.times, Behind: p.growth.behind()}
+		TimeIgnored: p.ignoredTimes.total, ProducerID: p.live.view.producer, Times: p.times, Behind: p.growth.behind()}
 	if metadata.IsOrphan(p.id.Stream) {
 		s.Abandoned = 0 // its site has continued under the same producer ID
 	}

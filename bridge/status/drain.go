@@ -27,7 +27,7 @@ type PartitionDrain struct {
 	Skipped      int64 `json:"records_skipped,omitempty"`      // skipped by an operator
 	Restamped    int64 `json:"records_restamped,omitempty"`    // given a new timestamp upstream, with the original in a header
 	Abandoned    int64 `json:"records_abandoned,omitempty"`    // stored upstream but lost locally, for example in an unclean election
-	TimeIgnored  int64 `json:"records_time_ignored,omitempty"` // sent with their time of arrival, since the payload had no usable one
+	TimeIgnored  int64 `json:"records_time_ignored,omitempty"` // sent with their time of arrival, for want of a usable one in the payload, since the drain started
 	Resent       int64 `json:"batches_resent,omitempty"`       // since the drain started
 
 	Behind *BacklogGrowth `json:"falling_behind,omitempty"` // nil unless the backlog keeps growing

@@ -65,7 +65,7 @@ func hasSent(stream metadata.StreamConfig, topic string, checkpoints map[metadat
 			continue
 		}
 		counts[p.Stream] = max(counts[p.Stream], p.Partition+1)
-		if last, _ := drain.LastTarget(checkpoint); last.Topic == topic {
+		if last, _ := drain.LastTarget(checkpoint); last.Topic == topic || drain.HasSentTo(checkpoint, topic) { // a change of topic may be undone
 			senders = append(senders, p.Stream)
 		}
 	}

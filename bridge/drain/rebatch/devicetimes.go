@@ -11,6 +11,7 @@ import (
 
 // DeviceTimeStats summarizes what Options.DeviceTime has done to the records of an outgoing batch.
 type DeviceTimeStats struct {
+	Pointer jsontext.Pointer // Options.DeviceTime; "" if the batch was built without it
 	// Backdated is the most by which a record's timestamp precedes its arrival, in milliseconds.
 	Backdated int64
 	// Ignored is the number of records that have kept their time of arrival. Problem and Example describe one of them.
@@ -51,9 +52,10 @@ func (d *deviceTimes) read(r *batch.Raw, pointer jsontext.Pointer, now int64) (u
 }
 
 // stats summarizes the first records, given the results of read for them. The others did not fit in the batch.
-func (d *deviceTimes) stats(own []int64, t *Times) (s DeviceTimeStats) {
+func (d *deviceTimes) stats(own []int64, o *Options) DeviceTimeStats {
+	s := DeviceTimeStats{Pointer: o.DeviceTime}
 	for i, r := range d.records[:min(len(own), len(d.records))] {
-		s.Backdated = max(s.Backdated, r.at-t.Sent(own[i]))
+		s.Backdated = max(s.Backdated, r.at-o.Times.Sent(own[i]))
 		if r.isIgnored {
 			s.Ignored++
 		}

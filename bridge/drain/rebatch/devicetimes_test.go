@@ -44,13 +44,13 @@ func TestDeviceTimes(t *testing.T) {
 	run := stored(t, metadata.CodecGzip, 0, 1, false, records)
 	p := next(t, nil, run, o)
 	mustEqual(t, decodeAll(t, []OutBatch{p}), want)
-	stats := DeviceTimeStats{Backdated: 6 * hour, Ignored: 2, Problem: devicetime.Unset, Example: &status.TimeExample{Topic: "k", Payload: `{"t":0}`, Value: "0"}}
+	stats := DeviceTimeStats{Pointer: "/t", Backdated: 6 * hour, Ignored: 2, Problem: devicetime.Unset, Example: &status.TimeExample{Topic: "k", Payload: `{"t":0}`, Value: "0"}}
 	if diff := cmp.Diff(stats, p.DeviceTimes); diff != "" || p.TimeStats.Restamped != 1 {
 		t.Errorf("got %d restamped records, want 1, and these stats (-want +got):\n%s", p.TimeStats.Restamped, diff)
 	}
 
 	o.MaxRecords = 1 // the second record is read, but does not fit
-	if diff := cmp.Diff(DeviceTimeStats{Backdated: 6 * hour}, next(t, nil, run, o).DeviceTimes); diff != "" {
+	if diff := cmp.Diff(DeviceTimeStats{Pointer: "/t", Backdated: 6 * hour}, next(t, nil, run, o).DeviceTimes); diff != "" {
 		t.Errorf("the stats of the first record (-want +got):\n%s", diff)
 	}
 }
@@ -78,6 +78,14 @@ func TestDeviceTimeAtSizeLimit(t *testing.T) {
 	one := stored(t, metadata.CodecNone, 0, 1, false, []batch.Record{r})
 	p := next(t, nil, one, Options{DeviceTime: "/t", MaxBytes: len(one)})
 	mustEqual(t, decodeAll(t, []OutBatch{p}), []batch.Record{r})
+
+	o := Options{IDs: func(int32) string { return "id" }, Uncompressed: true, ReportedMaxBytes: len(one)}
+	o.MaxBytes = len(next(t, nil, one, o).Bytes)
+	o.DeviceTime = "/t"
+	o.ReportedMaxBytes = o.MaxBytes
+	if p := next(t, nil, one, o); p.LacksID || len(p.Bytes) != o.MaxBytes {
+		t.Errorf("with room for its ID alone: got %d bytes, lacks the ID: %t; want %d with the ID", len(p.Bytes), p.LacksID, o.MaxBytes)
+	}
 }
 
 // BenchmarkDeviceTimes reports the time to merge readings with their devices' times, as a multiple of the time without.

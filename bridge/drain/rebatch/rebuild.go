@@ -129,7 +129,7 @@ func (s *Shaper) rebuild(run, scratch []byte, n int, first *batch.Header, needed
 	end := o.endOf(&h)
 	out, err := copyWithHeader(scratch, w.out, shiftTimestamps(&h, 0), usedBytes(run, end), w.timeStats(&o.Times))
 	out.Header.LastOffsetDelta = int32(end - from - 1)
-	out.DeviceTimes = w.deviceTimes.stats(w.originalTimes[:w.builder.Count()], &o.Times)
+	out.DeviceTimes = w.deviceTimes.stats(w.originalTimes[:w.builder.Count()], o)
 	return out, err
 }
 

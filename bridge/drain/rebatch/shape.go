@@ -215,29 +215,36 @@ func (s *Shaper) Next(run, scratch []byte, o Options) (OutBatch, error) {
 	if n := o.Span(run).Batches; n > 1 || needed || o.needsCompression(&h) {
 		p, err := s.rebuild(run, scratch, n, &h, needed, &o)
 		if err == errHeaders {
-			unlimited := o
-			unlimited.MaxBytes = 0
-			unlimited.MaxRecords = 1
-			wantedID := o.IDs != nil
-			o.IDs = nil
-			o.OriginalTime = false
-			o.Uncorrected = false
-			o.DeviceTime = ""
-			o.omitsHeaders = true
-			o.MaxRecords = 1
-			p, err = s.Next(run, scratch, o)
-			p.LacksID = wantedID
-			// If it does not fit even so, it is accepted only if the limit has been raised meanwhile.
-			if err == nil && o.ReportedMaxBytes > 0 && len(p.Bytes) > o.ReportedMaxBytes {
-				unlimited.ReportedMaxBytes = 0 // ends the recursion
-				return s.Next(run, scratch, unlimited)
-			}
+			return s.nextWithFewerHeaders(run, scratch, o)
 		}
 		if err != errVerbatim {
 			return p, err
 		}
 	}
 	return OutBatch{Bytes: b, Header: h, Used: len(b), TimeStats: stats}, nil
+}
+
+// nextWithFewerHeaders is Next for a record that is too large with the headers that o adds. The device's time goes first,
+// and then all others.
+func (s *Shaper) nextWithFewerHeaders(run, scratch []byte, o Options) (OutBatch, error) {
+	o.MaxRecords = 1
+	fewer := o
+	fewer.DeviceTime = ""
+	if o.DeviceTime == "" {
+		fewer.IDs = nil
+		fewer.OriginalTime = false
+		fewer.Uncorrected = false
+		fewer.omitsHeaders = true
+	}
+	p, err := s.Next(run, scratch, fewer)
+	// If it does not fit even so, it is accepted only if the limit has been raised meanwhile.
+	if err == nil && o.ReportedMaxBytes > 0 && len(p.Bytes) > o.ReportedMaxBytes {
+		o.MaxBytes = 0
+		o.ReportedMaxBytes = 0 // ends the recursion
+		return s.Next(run, scratch, o)
+	}
+	p.LacksID = p.LacksID || (o.IDs != nil && fewer.IDs == nil)
+	return p, err
 }
 
 // copyWithHeader returns a copy of batch b with a rewritten header. If no record is restamped, timestamps that have
