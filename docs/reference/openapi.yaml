@@ -1442,7 +1442,7 @@ components:
           format: int64
           type: integer
         records_time_ignored:
-          description: sent with their time of arrival, since the payload had no usable one
+          description: sent with their time of arrival, for want of a usable one in the payload, since the drain started
           format: int64
           type: integer
         records_truncated:

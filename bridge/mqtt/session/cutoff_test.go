@@ -221,6 +221,43 @@ func testDeviceReconnectsAfterLateWill(t *testing.T, lag time.Duration) {
 	})
 }
 
+// The late gateway's first entry for the device looks harmless, but the connection that the will has overtaken is a later one.
+func TestLateWillOutlastsHarmlessEntry(t *testing.T) {
+	for name, test := range map[string]struct {
+		firstHasWill bool
+		flush        time.Duration // of the site's disks when the late gateway returns
+	}{
+		"the first connection has no will":              {},
+		"a slow disk makes its claim seem to wait long": {firstHasWill: true, flush: 2 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inSite(t, func(t *testing.T, s *site) {
+				s.device("first", 3600).connect(s.stores[0]) // creates the table
+				i := slices.IndexFunc(s.stores, func(st *store) bool { return st.gateway.Table.Leads() })
+				leader, late := s.stores[i], s.stores[(i+1)%3]
+				d, first := s.device("press", 3600).withWill("offline", 0), s.device("press", 3600)
+				d.CleanStart, first.CleanStart = true, true // a gateway that is cut off resumes no session
+				if test.firstHasWill {
+					first.withWill("offline", 0)
+				}
+				d.connect(leader)
+				old := d.conn
+				time.Sleep(time.Second)
+				late.cut()
+				first.connect(late)
+				d.connect(late)
+				time.Sleep(time.Second)
+				old.end(End{Will: true})
+				time.Sleep(time.Second)
+
+				s.SlowDown(test.flush)
+				late.heal()
+				await.True(t, d.conn.hasEnded, "the device to be disconnected")
+			})
+		})
+	}
+}
+
 // A will is stuck at a gateway. The device reconnects there, and then moves on before the will is stored.
 func TestDeviceReconnectsAfterWillOfEarlierConnection(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {

@@ -36,6 +36,7 @@ type storedWill struct {
 	at        uint64    // on the site clock
 	began     time.Time // its publication; at can't be trusted if the clock has jumped since
 	expiresAt time.Time
+	harmless  uint64 // version.opened of a connection that it has not overtaken, although it was stored later
 }
 
 // hasWillUnderWay reports whether the client's will is being claimed or published.
@@ -156,12 +157,14 @@ func (d *Durable) disconnectIfOvertaken(id string, e *entry) bool {
 		will.began = time.Now()
 		d.storedWills[id] = will
 	}
-	if e.opened >= will.at {
+	if e.opened >= will.at || e.opened == will.harmless {
 		return false
 	}
-	awaitsHandover := e.isClaim() && will.at < e.opened+ms(d.Timeout(handoverTimeout))
+	// On slow disks the other gateway waits longer, but not by as much as this one may have estimated since.
+	awaitsHandover := e.isClaim() && will.at < e.opened+ms(handoverTimeout)
 	if awaitsHandover || e.Will == nil {
-		delete(d.storedWills, id)
+		will.harmless = e.opened // the entry of a later connection may still be on its way
+		d.storedWills[id] = will
 		return false
 	}
 	cl := d.setEntry(id, e)
