@@ -310,7 +310,7 @@ var Definitions = []Definition{
 		"The header cistern.time has the original, and cistern.uncorrected means that the clock was not set. This note clears after a day.", ""},
 		Area: AreaRecords},
 	{Warning: Warning{DeviceTimeIgnored, Info, "some payloads have no usable time",
-		"Their records have the time of arrival. Correct the device or time in [[stream]], or route such messages to another stream. This note clears after a day.", ""},
+		"Their records have the time of arrival. Correct the device or time in [[stream]], or route such messages to another stream. This note clears within a day.", ""},
 		Area: AreaDevices},
 	{Warning: Warning{DiskDamaged, Info, "a disk has returned damaged data",
 		"Unless files were deleted or restored by hand, replace the disk before it loses records. This note clears after a day.", ""},

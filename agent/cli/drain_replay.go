@@ -31,7 +31,7 @@ cistern.replayed, holds the replay's id. Nothing is sent to devices.
 
 A TIME is an age (90m, 7d), a local date and time as "cistern tail" prints it,
 an RFC 3339 time, milliseconds since 1970, or "now". Records are selected by
-their timestamps. Those that are still in the backlog are left to the drain.
+their time of arrival. Those still in the backlog are left to the drain.
 
 If retention has deleted part of the range, replay sends nothing and reports
 what is stored. In a site it covers all partitions, whichever gateway has them.

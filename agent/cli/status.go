@@ -153,7 +153,7 @@ func addTimeExamples(d *api.Document) {
 	for _, t := range d.IgnoredTimes {
 		if i >= 0 && t.Example != nil {
 			example := strings.ReplaceAll(t.Example.String(), "`", `\u0060`) // or a device could pass its text off as a command
-			d.Health[i].Detail += fmt.Sprintf(" From %s: %s", t.Stream, example)
+			d.Health[i].Detail += " Example: " + example
 		}
 	}
 }

@@ -102,18 +102,26 @@ func (l *lookup) earliestSent(r *storedRecord) int64 {
 // contestedFor is how long after its late requests a previous drainer is assumed to go on with the same producer.
 const contestedFor = time.Minute
 
-// isContested reports whether the next batch needs a lease although its records have arrived recently: another gateway
-// may send them too, and either of the two may make the upstream forget their producer.
+// isContested reports whether the previous drainer may send the records of the next batch too, and either of the two may
+// make the upstream forget their producer. It can do so only for a flow that it had left in doubt.
 func (a *attempt) isContested() bool {
-	if a.aging.producerExpiry == 0 || !a.hasDeviceTimes(a.next) {
+	mayHaveThem := a.next < a.inheritedEnd || time.Since(a.lateUntil) < contestedFor
+	if a.cursor.Producer != a.senders.predecessor || !mayHaveThem {
 		return false
 	}
-	if a.d.isCutOff() { // it does not learn how far its successor backdates records
+	backdated := a.backdatedFrom(a.next)
+	return backdated > 0 && a.aging.isOld(a.ready.oldest-backdated, a.upstreamTime())
+}
+
+// needsLease reports whether the next batch needs a lease although its records have arrived recently.
+func (a *attempt) needsLease() bool {
+	if a.aging.producerExpiry == 0 || a.session.Standalone { // a standalone gateway's predecessor has only late requests
+		return false
+	}
+	if a.hasDeviceTimes(a.next) && a.d.isCutOff() { // it does not learn how far its successor backdates records
 		return true
 	}
-	hasTakenOver := a.cursor.Producer == a.senders.predecessor && time.Since(a.lateUntil) < contestedFor
-	isShared := hasTakenOver || a.next < a.inheritedEnd
-	return isShared && a.aging.isOld(a.ready.oldest-a.backdatedFrom(a.next), a.upstreamTime())
+	return a.isContested()
 }
 
 // maxShortBatches is about as many round trips as it takes to acquire a lease.

@@ -133,6 +133,19 @@ func TestOldTimesHaveNoLastingCost(t *testing.T) {
 		s.mustFlow("after a burst")
 		s.finish(0, 0)
 	})
+	withDeviceTimes(t, "restarts during an outage", func(t *testing.T, s scenario) {
+		s.setUplink(false)
+		for range 3 {
+			s.boot()
+			s.trickleFrom(expired)
+		}
+		s.boot()
+		s.setUplink(true)
+		s.finish(0, 0)
+		if n := len(s.broker.entries); n > 0 {
+			t.Errorf("got %d leases, want none", n)
+		}
+	})
 	runInBubble(t, "the drain moves within a producer session", func(t *testing.T) {
 		s := newScenario(t, false)
 		s.useDeviceTimes(0)

@@ -50,7 +50,7 @@ func (a *attempt) checkSenderAge() (bool, error) {
 	aging := &a.aging
 	now := a.upstreamTime()
 	hasOldRecords := aging.isOld(a.ready.oldest, now) || (!a.isShortRun() && aging.isOld(a.ready.header.MaxTimestamp, now))
-	old := hasOldRecords || a.isLookupStale() || a.isContested()
+	old := hasOldRecords || a.isLookupStale() || a.needsLease()
 	if old {
 		aging.lastOld = time.Now()
 	}

@@ -62,7 +62,7 @@ func (r *Reader) Read(payload []byte, pointer jsontext.Pointer, arrival int64) (
 
 // find returns the value at pointer. It reads no further than that, and takes the first of two fields with one name.
 func (r *Reader) find(payload []byte, pointer jsontext.Pointer) (jsontext.Value, Problem) {
-	r.payload = *bytes.NewBuffer(payload)
+	r.payload = *bytes.NewBuffer(bytes.TrimPrefix(payload, []byte("\uFEFF"))) // .NET writes a byte order mark
 	d := &r.decoder
 	d.Reset(&r.payload, jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true)) // firmware writes "°C" in Latin-1
 	for name := range pointer.Tokens() {
@@ -131,7 +131,7 @@ func unquote(quoted jsontext.Value) []byte {
 }
 
 // maxTimeBytes is longer than any time, and spares the parsers a payload's megabyte of digits.
-const maxTimeBytes = 64
+const maxTimeBytes = 100
 
 // parse converts a JSON value to Unix milliseconds.
 func parse(value jsontext.Value) (int64, Problem) {
@@ -170,21 +170,30 @@ func parseUnix(text string) (int64, Problem) {
 	return int64(micros) / 1000, ""
 }
 
-// layouts holds RFC 3339, and the two other ways in which ISO 8601 and strftime write an offset. All of them also accept
-// a fraction of a second.
-var layouts = []string{time.RFC3339, layoutWithoutZone + "Z0700", layoutWithoutZone + "Z07"}
-
-const layoutWithoutZone = "2006-01-02T15:04:05"
+// The layouts of RFC 3339, and their common variants. Java leaves out the seconds if they are zero, and strftime
+// writes an offset without a colon. A layout with seconds also accepts a fraction.
+var (
+	dateLayouts = []string{"2006-01-02T15:04:05", "2006-01-02T15:04"}
+	zoneLayouts = []string{"Z07:00", "Z0700", "Z07", " Z07:00", " Z0700", " UTC"}
+)
 
 func parseDate(text string) (int64, Problem) {
-	text = strings.Replace(strings.ToUpper(text), " ", "T", 1) // RFC 3339, section 5.6, allows both
-	for _, layout := range layouts {
-		if t, err := time.Parse(layout, text); err == nil {
-			return t.UnixMilli(), ""
-		}
+	if t, err := time.Parse(time.RFC3339, text); err == nil {
+		return t.UnixMilli(), ""
 	}
-	if _, err := time.Parse(layoutWithoutZone, text); err == nil {
-		return 0, NoZone
+	text, _, _ = strings.Cut(strings.ToUpper(text), "[") // RFC 9557 adds the zone's name after the offset
+	if date := len(time.DateOnly); len(text) > date && text[date] == ' ' {
+		text = text[:date] + "T" + text[date+1:]
+	}
+	for _, date := range dateLayouts {
+		if _, err := time.Parse(date, text); err == nil {
+			return 0, NoZone
+		}
+		for _, zone := range zoneLayouts {
+			if t, err := time.Parse(date+zone, text); err == nil {
+				return t.UnixMilli(), ""
+			}
+		}
 	}
 	return 0, Unreadable
 }

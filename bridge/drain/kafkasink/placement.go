@@ -123,7 +123,7 @@ func (s *Sink) explainWait(p placement) (problem, fix string) {
 	if p.stream.Partitions > p.partitions {
 		change = "enlarge it: " + s.enlargeCommand(p)
 	}
-	return problem, fmt.Sprintf("set the stream's topic to a new one, or to one with %d partitions; or, if nothing else uses %q, %s",
+	return problem, fmt.Sprintf("set the stream's topic to a new one, or to one whose count is %d or divides that; or, if nothing else uses %q, %s",
 		p.stream.Partitions, p.topic, change)
 }
 

@@ -47,8 +47,8 @@ func nameHint(e x509.HostnameError) string {
 	if net.ParseIP(e.Host) != nil {
 		kind = "IP:"
 	}
-	return fmt.Sprintf("the upstream's certificate has no subjectAltName for a host, only the common name %q: set ca_file in the uplink's tls section, "+
-		"and use that name in the address or as server_name; or create a new one: "+
+	return fmt.Sprintf("the upstream's certificate has no subjectAltName for a host, only the common name %q: use that name in the address or as server_name, "+
+		"which works if the uplink's tls section has ca_file; or create a new one: "+
 		"`openssl req -x509 -newkey rsa:2048 -nodes -days 3650 -subj /CN=%s -addext subjectAltName=%s%s -keyout key.pem -out certificate.pem`",
 		e.Certificate.Subject.CommonName, e.Host, kind, e.Host)
 }

@@ -215,6 +215,19 @@ public class MergeSites {
     return value;
   }
 
+  static Duration duration(Properties config, String name) {
+    Duration value = Duration.ZERO;
+    try {
+      value = Duration.parse(required(config, name));
+    } catch (DateTimeParseException _) {
+      // it gets the same message as one that is too short
+    }
+    if (value.toSeconds() < 1) {
+      exit("the option " + name + " must be at least a second, in ISO 8601: P35D is 35 days");
+    }
+    return value;
+  }
+
   static void exit(String message) {
     System.err.println(message);
     System.exit(1);
@@ -226,10 +239,7 @@ public class MergeSites {
       config.load(file);
     }
     Pattern sites = Pattern.compile(required(config, "merge.sites"));
-    Duration remember = Duration.parse(required(config, "merge.remember"));
-    if (remember.toSeconds() < 1) {
-      exit("merge.remember must be at least a second");
-    }
+    Duration remember = duration(config, "merge.remember");
 
     // Each stream is an application of its own, so that adding one leaves the state of the others as it is.
     var failed = new CompletableFuture<String>();
@@ -244,6 +254,9 @@ public class MergeSites {
         prepareOutput(admin, output);
         long found = admin.listTopics().names().get().stream().filter(inputs.asMatchPredicate()).count();
         System.err.printf("merging into %s; sites so far: %d%n", output, found);
+        if (found == 0) {
+          System.err.println("check merge.streams, and merge.sites, which is a regular expression such as plant-.*");
+        }
 
         var own = (Properties) config.clone();
         own.put("application.id", output);
