@@ -196,6 +196,19 @@ func TestPlacementsThatDrain(t *testing.T) {
 		"its orphaned log has sent": {"s", 4, func(c *testUpstream, s *testSite) {
 			c.drain(s.withoutRule(), s.add(orphan, 4, false)...)
 		}},
+		"a change of topic is undone": {"s", 4, func(c *testUpstream, s *testSite) {
+			c.drain(s.withoutRule(), s.logs...)
+			other := s.withoutRule()
+			other.sink.Topic += "-other"
+			c.create(other.sink.Topic, 4)
+			for _, log := range s.logs {
+				log.Fill(c.t, 1, 1)
+			}
+			g := c.gateway(other, s.logs...)
+			g.AwaitDrained(nil, s.logs...)
+			g.Stop()
+			s.logs[0].Fill(c.t, 1, 1)
+		}},
 		"its owner has recreated the topic": {"s", 4, func(c *testUpstream, s *testSite) {
 			c.drain(s.withoutRule(), s.logs[3])
 			c.remove(s.topic)
