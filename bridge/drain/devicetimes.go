@@ -59,11 +59,12 @@ func (a *attempt) noteBackdated(end, ms int64) {
 		b.Lately = withMargin(ms)
 		b.Ever = max(b.Ever, b.Lately)
 		a.backdatedAt = time.Now()
-	case 2*ms >= b.Lately:
+	case 2*withMargin(ms) >= b.Lately: // a slightly lower bound is not worth a write
 		a.backdatedAt = time.Now()
 	case isFirstSend && time.Since(a.backdatedAt) > backdatingTTL:
 		b.Lately = withMargin(ms)
 		b.Since = a.next
+		a.backdatedAt = time.Now()
 	}
 	if a.notedBackdating != *b {
 		a.notedBackdating = *b

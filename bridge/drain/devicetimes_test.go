@@ -178,6 +178,30 @@ func TestOldTimesHaveNoLastingCost(t *testing.T) {
 	})
 }
 
+// Each change of the bound costs a synced write, which wears an SD card.
+func TestSteadyDevicesLeaveTheBoundAlone(t *testing.T) {
+	for _, behind := range []time.Duration{0, 100 * time.Millisecond, 6 * time.Hour} {
+		withDeviceTimes(t, behind.String(), func(t *testing.T, s scenario) {
+			s.boot()
+			s.trickleFrom(expired)
+			bounds := map[backdating]bool{}
+			for range 40 {
+				s.deliver()
+				s.sleep(backdatingTTL / 8)
+				s.trickleFrom(behind)
+				stored, err := decodeCheckpoint(s.siteState.durable)
+				if err != nil {
+					t.Fatal(err)
+				}
+				bounds[stored.Backdating] = true
+			}
+			if len(bounds) != 2 {
+				t.Errorf("got the bounds %+v, want that of the first record, and one lower", bounds)
+			}
+		})
+	}
+}
+
 // Kafka counts retention from the timestamp, so a device must not be able to claim one that is about to expire.
 func TestDeviceTimeLeavesRoomBeforeRetention(t *testing.T) {
 	const retention = 7 * day

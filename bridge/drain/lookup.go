@@ -446,7 +446,8 @@ func (l *lookup) searchInDoubt(ctx context.Context, found *lookupResult, d doubt
 	unsent := !found.InDoubt && !d.knownSent // unless the disk was restored from an image
 	// Had a copy of the disk sent them, the upstream would still list the producer, unless a device's time has made it
 	// expire. This spares most restarts a scan.
-	if isListable := recent && !l.hasDeviceTimes(found.Position); isListable && unsent && l.listsProducerAsOldAs(first.Timestamp) {
+	wouldBeListed := recent && !l.hasDeviceTimes(found.Position)
+	if wouldBeListed && unsent && l.listsProducerAsOldAs(first.Timestamp) {
 		return l.moveToEnd(ctx, found)
 	}
 	recent = recent && (unsent || l.isRecent(l.earliestSent(&first))) // the producer expires by the timestamp that was sent

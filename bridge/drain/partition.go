@@ -79,7 +79,7 @@ type partition struct {
 	running    bool
 	growth     growthTracker
 
-	backdatedAt  time.Time // when a batch last came near backdating.Lately, or the partition was added
+	backdatedAt  time.Time // when backdating.Lately was last needed or set, or the partition was added
 	ignoredTimes ignoredTimes
 }
 
