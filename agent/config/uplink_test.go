@@ -124,7 +124,7 @@ func TestHostedErrors(t *testing.T) {
 		"own topic, MQTT":     {"[uplink.mqtt]\nurl = 'mqtt://h'\n" + alarms + "topic = 'a'", `the upstream is an MQTT broker`},
 		"time as a path":      {fixed + alarms + "time = 'rx.time'", `f:6:1: stream[0].time: is "rx.time", which is not a JSON pointer (write "/rx/time" for`},
 		"time with a tilde":   {fixed + alarms + "time = '/a~b'", `which is not a JSON pointer`},
-		"time too long":       {fixed + alarms + "time = '/" + strings.Repeat("t", 200) + "'", `time has 201 bytes; at most 200`},
+		"time too long":       {fixed + alarms + "time = '/" + strings.Repeat("t", 200) + "'", `time: has 201 bytes; at most 200`},
 		"time, MQTT":          {"[uplink.mqtt]\nurl = 'mqtt://h'\n" + alarms + "time = '/t'", `sets timestamps in Kafka, but the upstream is an MQTT broker`},
 		"time for receipts":   {fixed + "[[stream]]\nname = 'cistern-receipts'\ntime = '/t'", `can't be set for the built-in stream`},
 		"topic for receipts":  {fixed + "[[stream]]\nname = 'cistern-receipts'\ntopic = 'a'", `can't be set for the built-in stream`},

@@ -338,6 +338,7 @@ func (d *document) validateStreamTimes(c *Config) {
 		path := fmt.Sprintf("stream[%d].time", i)
 		const hint = `write "/rx/time" for {"rx":{"time":…}}, "/list/0" for an array's first element, ~1 for a / in a name, and ~0 for a ~`
 		d.require(jsontext.Pointer(s.Time).IsValid(), path, hint, "is %.80q, which is not a JSON pointer", s.Time)
+		d.require(len(s.Time) <= metadata.MaxPointerBytes, path, "", "has %d bytes; at most %d are allowed", len(s.Time), metadata.MaxPointerBytes)
 		d.require(s.NeedsDeclaration(), path, "remove it", "can't be set for the built-in stream %q", s.Name)
 		d.require(c.Uplink.Upstream() != UpstreamMQTT, path, "remove it, and set it on the gateway that sends to Kafka",
 			"sets timestamps in Kafka, but the upstream is an MQTT broker")
