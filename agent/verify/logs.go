@@ -184,6 +184,9 @@ func (v *verifier) add(p *pass, r *kgo.Record) {
 	}
 	b := p.branch
 	inRange := v.since <= e.time && e.time < v.until
+	if inRange && v.isReadingBack && arrival != nil {
+		v.isRangeSplit = true
+	}
 	if b.site == "" {
 		b.site = string(site[:min(len(site), api.MaxNameBytes)])
 	}

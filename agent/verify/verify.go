@@ -129,6 +129,10 @@ type verifier struct {
 	accounts     map[accountID]*account
 	branches     map[string]*branch // by ID prefix
 	read, total  int64              // see Config.Progress
+
+	// The order of records shows only within a pass. If backdated ones in the time range turn up while reading further
+	// back, the range is split between passes, and has to be read again.
+	isReadingBack, isRangeSplit bool
 }
 
 // Run reads the topics that the reports name. It returns an error, usually from [fleet.Explain], if Kafka can't be
@@ -137,19 +141,51 @@ func Run(ctx context.Context, c Config) (*Result, error) {
 	v := newVerifier(c)
 	v.client = kafka.New(c.Kafka)
 	defer v.client.Close()
+	if err := v.search(ctx); err != nil {
+		return nil, err
+	}
+	if !v.isRangeSplit {
+		return v.result(), nil
+	}
+	again := newVerifier(c)
+	if err := again.reread(ctx, v); err != nil {
+		return nil, err
+	}
+	return again.result(), nil
+}
+
+// search reads each topic as far back as it takes.
+func (v *verifier) search(ctx context.Context) error {
 	topics := slices.Collect(maps.Values(v.topics))
 	for _, t := range topics {
 		if err := v.describe(ctx, t); err != nil {
-			return nil, err
+			return err
 		}
 	}
 	for margin := time.Minute.Milliseconds(); len(topics) > 0; margin *= 8 {
 		if err := v.readBackTo(ctx, topics, max(v.since, margin)-margin); err != nil {
-			return nil, err
+			return err
 		}
+		v.isReadingBack = true
 		topics = v.topicsToReadFurther()
 	}
-	return v.result(), nil
+	return nil
+}
+
+// reread reads what an earlier verifier has read, in one pass for each partition.
+func (v *verifier) reread(ctx context.Context, earlier *verifier) error {
+	v.client = earlier.client
+	v.read = earlier.read
+	v.total = earlier.total
+	for name, t := range v.topics {
+		if err := v.describe(ctx, t); err != nil {
+			return err
+		}
+		if err := v.readBackTo(ctx, []*topic{t}, max(0, earlier.topics[name].horizon)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func newVerifier(c Config) *verifier {
