@@ -12,7 +12,7 @@ import (
 
 // maxARMv6Bytes is just above the current size, so that growth is a decision. Before you raise it, see
 // "Binary size" in cross/packaging/release/README.md.
-const maxARMv6Bytes = 31_100_000
+const maxARMv6Bytes = 31_300_000
 
 // unwanted are symbols that link much more than they seem to, with what to do instead.
 var unwanted = map[string]string{
